@@ -28,6 +28,14 @@ use crate::fs::FileSystem;
 /// The store's name in a data directory.
 pub const DIRECTORY: &str = "maps";
 
+/// How file systems report a corrupt file.
+const DAMAGE: &[Errno] = &[
+    Errno::IO,
+    Errno::BADMSG,
+    #[cfg(target_os = "linux")]
+    Errno::UCLEAN,
+];
+
 /// The SHA-256 of a map's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MapHash(pub [u8; 32]);
@@ -83,7 +91,7 @@ impl MapRef {
             Ok(()) => Ok(self.matches(&content).then_some(content)),
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
-                    || Errno::from_io_error(&error) == Some(Errno::IO) =>
+                    || Errno::from_io_error(&error).is_some_and(|it| DAMAGE.contains(&it)) =>
             {
                 Ok(None)
             }

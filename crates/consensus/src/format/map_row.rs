@@ -19,8 +19,8 @@ use super::keys::{self, Place};
 
 /// Takes the place of the row format.
 const REFERENCE: u8 = 0xff;
-/// The longest value that stays inline. Digests depend on it.
-pub(crate) const INLINE_BYTES_MAX: usize = 16 << 10;
+/// The longest row of a feature map that stays inline. Digests depend on it.
+pub const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// A row that names a file of the map store.
 pub(crate) struct Reference<'a> {

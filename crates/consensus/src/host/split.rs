@@ -18,6 +18,7 @@ use anchorhold_storage::StateError;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::error::ProposeError;
+use crate::format::map_row::inline_bytes;
 use crate::format::{damaged, keys};
 use crate::host::Host;
 use crate::replica::Replica;
@@ -165,7 +166,7 @@ fn map_sizes(replica: &Replica) -> Result<Vec<(Key, u64)>, StateError> {
             Ok(RowKey::Anchor(id) | RowKey::Claim(id)) => sizes.push((id.key(), 0)),
             Ok(RowKey::FeatureMap(id)) => {
                 if let Some(last) = sizes.last_mut().filter(|last| last.0 == id.key()) {
-                    last.1 = value.bytes() as u64;
+                    last.1 = inline_bytes(value) as u64;
                 }
             }
             Ok(RowKey::Operation(..)) => {}

@@ -14,10 +14,11 @@ use tokio::time::Instant;
 
 use super::{NodeParts, Replica};
 use crate::format::wire::{self, WireError};
+use crate::health::liveness::Verdict;
 use crate::transport::CallKind;
 
 /// The largest map at under 5 kB/s. A call to a node that has failed ends far sooner.
-pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(240);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(240);
 /// Maps of one snapshot that are in flight at once.
 const FETCHES_MAX: usize = 4;
 
@@ -45,7 +46,8 @@ pub(crate) struct MapFetch<'a>(pub(crate) &'a Replica);
 impl MapFetch<'_> {
     /// Stores the maps of an incoming snapshot that this node lacks, and pins all of them.
     ///
-    /// A map that no member gives is left to the repair, so that it does not hold up the shard's others.
+    /// A map is left to the repair only if each member lacks it or is silent. Otherwise a move could
+    /// remove its last intact copy.
     pub(crate) async fn snapshot(
         self,
         sender: NodeId,
@@ -64,15 +66,18 @@ impl MapFetch<'_> {
             if self.0.is_stopped() || !self.0.takes_entries() {
                 return Err("the replica has stopped, or its disk is full".to_owned());
             }
-            if !maps.store.contains(file.hash) && !self.ask(sender, file).await? {
-                drop(self.ask_members(shard, file).await);
+            if !maps.store.contains(file.hash) {
+                let others = self.others(shard).filter(|node| {
+                    *node != sender && self.0.peers.verdict(*node) != Verdict::Silent
+                });
+                let nodes = std::iter::once(sender).chain(others).collect();
+                self.ask_in_turn(nodes, file).await?;
             }
             *self.0.last_chunk_time.lock() = Some(self.0.seams.clock.monotonic());
             maps.incoming.lock().entry(group).and_modify(|(time, _)| *time = Instant::now());
             Ok(())
         });
         fetches.buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
-        maps.incoming.lock().remove(&group);
         Ok(pins)
     }
 
@@ -83,24 +88,32 @@ impl MapFetch<'_> {
         let is_repaired = match read.map_err(|error| error.to_string())? {
             // An operator may have copied it there, without a sync.
             Some(content) => self.store(file, &content).map(|()| true)?,
-            None => self.ask_members(&self.0.state().descriptor, file).await?,
+            None => {
+                let (down, up): (Vec<_>, Vec<_>) = self
+                    .others(&self.0.state().descriptor)
+                    .partition(|node| self.0.peers.is_lost(*node));
+                match (self.ask_in_turn(up, file).await?, down.first()) {
+                    (false, Some(node)) => {
+                        return Err(format!("node {node} may have the map, and is down"));
+                    }
+                    (is_found, _) => is_found,
+                }
+            }
         };
         maps.damaged.lock().entry(file.hash).and_modify(|map| map.is_lost = !is_repaired);
         Ok(is_repaired)
     }
 
-    /// Returns `false` if all other members have answered that they lack the map.
-    async fn ask_members(self, shard: &ShardDescriptor, file: MapRef) -> Result<bool, String> {
+    fn others(self, shard: &ShardDescriptor) -> impl Iterator<Item = NodeId> {
+        let own = self.0.replica_id;
+        shard.replicas.iter().filter(move |it| it.replica_id != own).map(|it| it.node_id)
+    }
+
+    /// Returns `false` if all nodes have answered that they lack the map.
+    async fn ask_in_turn(self, nodes: Vec<NodeId>, file: MapRef) -> Result<bool, String> {
         let mut result = Ok(false);
-        for member in &shard.replicas {
-            if member.replica_id == self.0.replica_id {
-                continue;
-            }
-            if self.0.peers.is_lost(member.node_id) {
-                result = Err(format!("node {} is down", member.node_id));
-                continue;
-            }
-            match self.ask(member.node_id, file).await {
+        for node in nodes {
+            match self.ask(node, file).await {
                 Ok(true) => return Ok(true),
                 Ok(false) => {}
                 Err(error) => result = Err(error),

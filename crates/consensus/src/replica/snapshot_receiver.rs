@@ -17,7 +17,7 @@ use crate::format::wire::{self, SnapshotHead, WireLogId, WireVote};
 use crate::log::fence::{self, Fence};
 use crate::replica::map_fetch::MapFetch;
 use crate::replica::network::CHUNK_TIMEOUT;
-use crate::state_machine::maps::SnapshotMaps;
+use crate::state_machine::maps::named_by;
 use crate::state_machine::snapshot;
 
 /// Entries that wait for room in the state, at most, beside those that were on their way.
@@ -150,8 +150,12 @@ impl Replica {
                 }
                 None => (receiver, self.shared.maps.store.pins()),
             };
-        let vote = self.install_if_needed(vote, receiver).await?;
-        Ok(wire::encode(&WireVote::from(&vote)))
+        let own_vote = self.install_if_needed(vote, receiver).await?;
+        if own_vote == vote {
+            // Otherwise another leader sends the same maps.
+            self.shared.maps.incoming.lock().remove(&self.group);
+        }
+        Ok(wire::encode(&WireVote::from(&own_vote)))
     }
 
     /// Makes the maps durable that a snapshot names, before its file gets its final name.
@@ -162,9 +166,9 @@ impl Replica {
         receiver: SnapshotReceiver,
     ) -> Result<(SnapshotReceiver, MapPins), Status> {
         let offload = &self.seams.offload;
-        match offload.blocking(|| SnapshotMaps::read(&self.seams.snapshots, receiver.path())) {
+        match offload.blocking(|| named_by(&self.seams.snapshots, receiver.path())) {
             Ok(named) => {
-                let pins = MapFetch(self).snapshot(sender, shard, named.references).await;
+                let pins = MapFetch(self).snapshot(sender, shard, named).await;
                 Ok((receiver, pins.map_err(Status::unavailable)?))
             }
             Err(error) => {

@@ -21,7 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::format::map_row::{self, INLINE_BYTES_MAX, Reference};
+use crate::format::map_row::{self, Reference};
 use crate::format::{damaged, keys};
 #[cfg(debug_assertions)]
 use crate::hooks::{Hooks, Mutant};
@@ -40,7 +40,7 @@ pub(crate) struct Maps {
     /// The maps of each group's last incoming snapshot, and when one of them last arrived.
     pub(crate) incoming: Mutex<BTreeMap<GroupId, (Instant, MapPins)>>,
     /// Held by a collection. What the snapshot files name, so that each is read once.
-    pub(crate) collection: tokio::sync::Mutex<BTreeMap<SnapshotDigest, SnapshotMaps>>,
+    pub(crate) collection: tokio::sync::Mutex<BTreeMap<SnapshotDigest, Vec<MapRef>>>,
     #[cfg(debug_assertions)]
     pub(crate) hooks: Hooks,
 }
@@ -56,24 +56,16 @@ pub struct DamagedMap {
     pub is_lost: bool,
 }
 
-/// The large maps of a snapshot file.
-#[derive(Default)]
-pub(crate) struct SnapshotMaps {
-    pub(crate) references: Vec<MapRef>,
-    pub(crate) has_inline: bool,
-}
-
-impl SnapshotMaps {
-    pub(crate) fn read(snapshots: &SnapshotStore, path: &Path) -> Result<Self, SnapshotError> {
-        let mut found = Self::default();
-        for row in snapshots.read(path)?.skip_digest() {
-            let (key, value) = row?;
-            found.references.extend(Reference::parse(&value).map(|it| it.file));
-            found.has_inline |=
-                INLINE_BYTES_MAX < value.len() && map_row::anchor_of(&keys::record(&key)).is_some();
-        }
-        Ok(found)
+/// The files that a snapshot names.
+pub(crate) fn named_by(
+    snapshots: &SnapshotStore,
+    path: &Path,
+) -> Result<Vec<MapRef>, SnapshotError> {
+    let mut files = Vec::new();
+    for row in snapshots.read(path)?.skip_digest() {
+        files.extend(Reference::parse(&row?.1).map(|it| it.file));
     }
+    Ok(files)
 }
 
 /// Pins the file that a record's value names, if it names one.
@@ -159,7 +151,7 @@ impl Maps {
     ) -> Result<MapPins, SnapshotError> {
         let mut pins = self.store.pins();
         if !self.store.is_empty() {
-            SnapshotMaps::read(snapshots, path)?.references.iter().for_each(|it| pins.add(it.hash));
+            named_by(snapshots, path)?.iter().for_each(|it| pins.add(it.hash));
         }
         Ok(pins)
     }

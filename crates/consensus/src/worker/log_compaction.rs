@@ -342,7 +342,7 @@ fn entries_each(all_max: u64, log: &dyn LogStore, groups: &[GroupId]) -> u64 {
 /// Whether a node that is heard has yet to get what it has missed, from this one. Another snapshot would
 /// purge what it needs next: as long as there are writes it would need one after the other. `kept` is how
 /// many entries stay for it.
-fn is_catching_up(host: &Host, replica: &Replica, kept: u64) -> bool {
+pub(super) fn is_catching_up(host: &Host, replica: &Replica, kept: u64) -> bool {
     let lag_max = host.parts().config.snapshot_entries_kept.min(kept).max(ON_THEIR_WAY);
     let applied = Indexes::of(replica).applied;
     matched_by_all(host, replica).saturating_add(lag_max) < applied

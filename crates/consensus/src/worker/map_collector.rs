@@ -9,19 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anchorhold_model::{AnchorId, KeyRange, ShardId};
+use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_storage::map_store::{Fate, FileUse, MapHash, MapRef};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile};
 use anchorhold_storage::{DiskState, GroupId, StateError, StateStore};
 
 use crate::format::keys::CATALOG_GROUP;
-use crate::format::map_row::{self, MapRows};
+use crate::format::map_row::{self, INLINE_BYTES_MAX, MapRows};
 #[cfg(debug_assertions)]
 use crate::hooks::Mutant;
 use crate::host::{Host, initial_snapshot};
-use crate::replica::map_fetch::FETCH_TIMEOUT;
+use crate::replica::Replica;
 use crate::seams::BoxFuture;
-use crate::state_machine::maps::SnapshotMaps;
+use crate::state_machine::maps::named_by;
+use crate::worker::log_compaction::is_catching_up;
 
 /// While the disk has room, a scan of the state is followed by a pause that is so many times as long.
 const PAUSE_FACTOR: u32 = 50;
@@ -30,6 +31,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const CONVERSIONS_MAX: usize = 512;
 /// Maps that are on the disk twice until the next checkpoint.
 const CONVERSIONS_PER_CHECKPOINT: usize = 8;
+/// How long the maps of an interrupted transfer wait for the next one. A purge waits twice as long.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+/// A snapshot of this size may take from the reserve of a full disk, where only it frees deleted maps.
+const RESERVE_BYTES_MAX: u64 = 16 << 20;
 
 /// The maps that a node had deleted at some moment, and whose files are still there.
 pub struct MapPurge(BTreeSet<MapHash>);
@@ -66,7 +71,9 @@ pub(crate) async fn run(host: Host) {
     let (mut last, mut paths, mut is_failing) = (Collected::default(), None, false);
     loop {
         tokio::time::sleep(interval(&host)).await;
-        maps.incoming.lock().retain(|_, (arrived, _)| arrived.elapsed() < FETCH_TIMEOUT);
+        maps.incoming.lock().retain(|group, (arrived, _)| {
+            arrived.elapsed() < RESUME_TIMEOUT && host.replica_of_group(*group).is_some()
+        });
         last.pause = last.pause.saturating_sub(interval(&host));
         let may_wait = last.inline.is_empty() && host.fitness_report().disk == DiskState::Normal;
         if !maps.is_enabled() || may_wait && !last.pause.is_zero() {
@@ -115,12 +122,14 @@ async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, S
     let (files, begun) = (maps.store.begin_collection(), seams.clock.monotonic());
     let StateMaps { live, inline } = seams.offload.blocking(|| StateMaps::scan(host))?;
     let pause = (seams.clock.monotonic().saturating_sub(begun) * PAUSE_FACTOR).min(PAUSE_MAX);
-    if files.is_empty() {
+    replace_inline_snapshots(host).await;
+    if files.iter().all(|hash| live.contains_key(hash)) {
+        named.clear();
         return Ok(Collected { retained: BTreeSet::new(), inline, pause });
     }
     let (snapshots, is_complete) = read_snapshots(host, &mut named).await;
     let garbage = |file: &SnapshotFile| {
-        let references = named.get(&file.digest).into_iter().flat_map(|it| &it.references);
+        let references = named.get(&file.digest).into_iter().flatten();
         references.filter(|it| !live.contains_key(&it.hash)).copied().collect::<Vec<MapRef>>()
     };
     let retained = seams.offload.blocking(|| {
@@ -136,28 +145,51 @@ async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, S
     for file in &snapshots {
         let Some(replica) = host.replica_of_group(file.header.group) else { continue };
         let garbage = garbage(file);
-        let has_maps =
-            !garbage.is_empty() || named.get(&file.digest).is_some_and(|it| it.has_inline);
         let freed = file.bytes + garbage.iter().map(|it| u64::from(it.bytes)).sum::<u64>();
-        // Also on a full disk, where only this frees the deleted maps.
-        let is_due = has_maps && 2 * replica.row_bytes() < freed
-            || garbage.iter().any(|it| purged.contains(&it.hash));
-        if is_due && replica.loads().is_multiple_of(2) {
-            // It fails if the replica has stopped. The next collection sees the result.
-            drop(initial_snapshot::build(&replica).await);
-            maps.has_changed.store(true, Ordering::SeqCst);
+        let is_purged = garbage.iter().any(|it| purged.contains(&it.hash));
+        if is_purged || !garbage.is_empty() && 2 * replica.row_bytes() < freed {
+            replace_snapshot(host, &replica, is_purged).await;
         }
     }
     Ok(Collected { retained, inline, pause })
 }
 
+/// Replaces the snapshots from before a conversion. Their size tells, so none is read.
+async fn replace_inline_snapshots(host: &Host) {
+    let seams = &host.parts().seams;
+    for replica in host.replicas() {
+        if replica.shared().map_file_bytes.load(Ordering::Relaxed) != 0
+            && let Ok(Some(file)) =
+                seams.offload.blocking(|| seams.snapshots.latest(replica.group()))
+            && 2 * replica.row_bytes() + (INLINE_BYTES_MAX as u64) < file.bytes
+        {
+            replace_snapshot(host, &replica, false).await;
+        }
+    }
+}
+
+/// Builds a snapshot if the replica may. The next collection sees the result, and tries again.
+async fn replace_snapshot(host: &Host, replica: &Replica, is_urgent: bool) {
+    let may_build = if host.fitness_report().disk == DiskState::Normal {
+        is_urgent || !is_catching_up(host, replica, u64::MAX)
+    } else {
+        replica.row_bytes() < host.fitness().spare_bytes().saturating_add(RESERVE_BYTES_MAX)
+    };
+    if may_build && replica.loads().is_multiple_of(2) {
+        // It fails if the replica has stopped.
+        drop(initial_snapshot::build(replica).await);
+    }
+    host.parts().maps.has_changed.store(true, Ordering::SeqCst);
+}
+
 /// Removes the files that may go, and returns the retained ones. Blocks.
 fn sweep(host: &Host, files: Vec<(MapHash, FileUse)>) -> Result<BTreeSet<MapHash>, StateError> {
     let maps = &host.parts().maps;
-    let is_checkpointed = files.iter().any(|(_, found)| !found.in_state);
-    if is_checkpointed {
-        maps.checkpoint()?;
-    }
+    let is_checkpointed = match maps.checkpoint() {
+        Err(StateError::NoSpace) => false,
+        result => result.map(|()| true)?,
+    };
+    maps.has_changed.fetch_or(!is_checkpointed, Ordering::SeqCst);
     let (mut retained, mut has_removed) = (BTreeSet::new(), false);
     for (hash, found) in files {
         let in_snapshot = found.in_snapshot;
@@ -209,7 +241,7 @@ impl StateMaps {
 /// could be read.
 async fn read_snapshots(
     host: &Host,
-    named: &mut BTreeMap<SnapshotDigest, SnapshotMaps>,
+    named: &mut BTreeMap<SnapshotDigest, Vec<MapRef>>,
 ) -> (Vec<SnapshotFile>, bool) {
     let seams = &host.parts().seams;
     let (mut known, mut all, mut is_complete) = (std::mem::take(named), Vec::new(), true);
@@ -218,7 +250,7 @@ async fn read_snapshots(
         // A file whose header is damaged is not listed.
         let has_lost_file = files.is_empty() && seams.snapshots.groups().contains(&group);
         for file in files {
-            let read = || SnapshotMaps::read(&seams.snapshots, &file.path);
+            let read = || named_by(&seams.snapshots, &file.path);
             named.insert(file.digest, known.remove(&file.digest).map_or_else(read, Ok)?);
             all.push(file);
         }
@@ -228,15 +260,19 @@ async fn read_snapshots(
         if group == CATALOG_GROUP {
             continue;
         }
+        let begun = seams.clock.monotonic();
         let result = seams.offload.blocking(|| read(group));
         if !matches!(result, Ok(true)) {
             is_complete = false;
             host.parts().maps.has_changed.store(true, Ordering::SeqCst);
-            if result.err().is_none_or(|error| error.is_damage()) {
-                host.births().ask_for_file(ShardId(group.shard));
+            if result.err().is_none_or(|error| error.is_damage())
+                && let Some(replica) = host.replica_of_group(group)
+            {
+                replace_snapshot(host, &replica, true).await;
             }
         }
-        tokio::task::yield_now().await;
+        // Until the conversion ends, these files hold all maps.
+        tokio::time::sleep(seams.clock.monotonic().saturating_sub(begun)).await;
     }
     (all, is_complete)
 }

@@ -27,9 +27,9 @@ impl MapRepair<'_> {
         self.0.parts().maps.damaged.lock().values().copied().collect()
     }
 
-    /// Whether no replica had this map when they were last asked.
-    pub fn is_lost(self, file: &MapRef) -> bool {
-        self.0.parts().maps.damaged.lock().get(&file.hash).is_some_and(|map| map.is_lost)
+    /// What is known of a file on a replica's node; `None` unless it awaits a repair.
+    pub fn state(replica: &Replica, file: &MapRef) -> Option<DamagedMap> {
+        replica.shared().maps.damaged.lock().get(&file.hash).copied()
     }
 
     /// Reads an anchor's map, and has its file repaired if it is damaged. Blocks.

@@ -143,7 +143,7 @@ impl PlacementSettings {
             (split, interval),
         ];
         // What was split a moment ago would be one again before anybody has seen its halves.
-        let merging = self.merges.then_some((merge, split));
+        let merging = (self.merges == Some(true)).then_some((merge, split));
         for ((setting, value), (other, least)) in ordered.into_iter().chain(merging) {
             if value < least {
                 let rule = format!("is {value} and must be at least {other} ({least})");

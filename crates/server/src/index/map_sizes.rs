@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anchorhold_consensus::INLINE_BYTES_MAX;
 use anchorhold_model::{Anchor, AnchorId};
 
 #[derive(Default)]
@@ -11,8 +12,13 @@ pub(super) struct MapSizes {
     total_bytes: u64,
 }
 
+/// A map that stays in its row counts as any other row.
 pub(super) fn bytes_of(anchor: &Anchor) -> Option<u32> {
-    anchor.feature_map.as_ref().map(|map| map.bytes)
+    anchor
+        .feature_map
+        .as_ref()
+        .map(|map| map.bytes)
+        .filter(|bytes| INLINE_BYTES_MAX < *bytes as usize)
 }
 
 impl MapSizes {

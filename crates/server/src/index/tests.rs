@@ -603,13 +603,13 @@ fn the_bytes_of_maps_follow_changes_during_and_after_a_build() {
         Arc::new(hosted)
     };
     let mut bench = Bench::new();
-    bench.open(vec![hosted(1, 100), hosted(2, 20), hosted(3, 3)]);
+    bench.open(vec![hosted(1, 100_000), hosted(2, 20_000), hosted(3, 30_000), hosted(4, 16_000)]);
     let index = bench.indexes.shard(SHARD).unwrap();
-    bench.put(1, &hosted(1, 500));
+    bench.put(1, &hosted(1, 500_000));
     assert_eq!(index.map_bytes(1), None);
     bench.run_work();
-    assert_eq!(index.map_bytes(1), Some(523));
+    assert_eq!(index.map_bytes(1), Some(550_000));
     bench.put(2, &anchor(2, 48.0, None));
     bench.apply(3, &[(hosted(1, 0).id, None)]);
-    assert_eq!((index.map_bytes(2), index.map_bytes(3)), (None, Some(3)));
+    assert_eq!((index.map_bytes(2), index.map_bytes(3)), (None, Some(30_000)));
 }

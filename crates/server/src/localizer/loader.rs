@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::Replica;
+use anchorhold_consensus::{MapRepair, Replica};
 use anchorhold_device::evidence::Evidence;
 use anchorhold_device::search::{miss, unusable};
 use anchorhold_localization::{FeatureKind, PRESELECTED_MIN, Search, Votes};
@@ -104,9 +104,11 @@ impl Loader<'_> {
             return Ok(Ok((Arc::clone(anchor), map)));
         }
         let stored = self.replica.anchor_with_map(anchor.id);
-        if matches!(stored, Err(StateError::MapMissing(_))) {
-            // The read has started its repair, and the search goes on among the other maps.
-            return Ok(Err("this node's copy of the anchor's feature map is damaged".to_owned()));
+        if let Err(StateError::MapMissing(file)) = &stored
+            && MapRepair::state(self.replica, file).is_some_and(|map| map.is_lost)
+        {
+            // The search goes on among the other maps. For a map that is only damaged, another replica answers.
+            return Ok(Err(ShardError::MapLost.to_string()));
         }
         let stored = stored.map_err(|error| ShardError::Failed { reason: error.to_string() })?;
         let stored = stored.filter(|(anchor, _)| self.filter.passes(anchor));

@@ -103,11 +103,12 @@ impl Purge {
         let maps = MapPurge::begin(&self.core.host).await.map_err(failed)?;
         let purged = tokio::time::timeout(LOGS_TIMEOUT, self.purge_logs()).await;
         purged.map_err(|_| PurgeError::Other("a shard's log could not be purged".to_owned()))??;
+        self.rewrite_log().await?;
+        self.renewal.compact().await?;
+        // Last, so that a map which is still in use keeps no other deleted data.
         let removed = tokio::time::timeout(MAPS_TIMEOUT, maps.finish(&self.core.host)).await;
         let in_use = "a backup, a transfer or a damaged snapshot keeps deleted feature maps";
         removed.map_err(|_| PurgeError::Other(in_use.to_owned()))?.map_err(failed)?;
-        self.rewrite_log().await?;
-        self.renewal.compact().await?;
         let (path, mut stored) = (self.data_dir.join(FILE), Ok(()));
         self.core
             .offload

@@ -23,7 +23,6 @@ use std::time::Duration;
 
 use anchorhold_consensus::{Exit, FORMAT_7, Replica, inspect};
 use anchorhold_model::ShardId;
-use anchorhold_storage::StateError;
 use anchorhold_storage::log_store::GroupId;
 use metrics::{counter, gauge};
 use parking_lot::Mutex;
@@ -31,6 +30,7 @@ use parking_lot::Mutex;
 use self::progress::ScrubProgress;
 use crate::config::NodeConfig;
 use crate::core::Core;
+use crate::error::with_causes;
 use crate::maintenance::verify::{Reread, STEP_BYTES};
 use crate::telemetry::name;
 
@@ -199,8 +199,9 @@ impl Scrub {
                     self.reread().pace("state", bytes).await;
                     // The status shows a damaged map until it is repaired.
                     if let Some(map) = map
-                        && let Err(StateError::MapMissing(_)) = self.reread().map(map).await
+                        && let Err(error) = self.reread().map(map).await
                     {
+                        tracing::error!(error = with_causes(&error), "the scrub cannot read a map");
                         Self::note("map");
                     }
                     match last {

@@ -10,11 +10,10 @@ use std::time::Duration;
 
 use anchorhold_proto::{Failure, Reason};
 use axum::Router;
-use axum::extract::Request;
+use axum::http::HeaderMap;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::Server;
 

@@ -171,9 +171,11 @@ fn page(core: &Core, id: u64, from: Key) -> Result<Vec<u8>, String> {
 fn feature_map(core: &Core, view: u64, id: AnchorId) -> Result<Vec<u8>, String> {
     let open = core.views.get(view).ok_or(CLOSED)?;
     let map = open.view.feature_map(id).map_err(|error| {
-        if let ViewError::State(StateError::MapMissing(file)) = &error {
-            let is_lost = MapRepair(&core.host).is_lost(file);
-            return if is_lost { MAP_LOST } else { MAP_DAMAGED }.to_owned();
+        if let ViewError::State(StateError::MapMissing(file)) = &error
+            && let Some(replica) = core.host.replica(open.view.shard().descriptor.shard_id)
+            && let Some(map) = MapRepair::state(&replica, file)
+        {
+            return if map.is_lost { MAP_LOST } else { MAP_DAMAGED }.to_owned();
         }
         core.views.close(view);
         error.to_string()
