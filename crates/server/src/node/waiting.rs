@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use anchorhold_proto::{Failure, Reason};
 use axum::Router;
-use axum::http::HeaderMap;
+use axum::extract::Request;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
@@ -63,9 +64,9 @@ pub(super) async fn refuse_during<T>(
     }
     phase.send_replace(Phase::WaitingToJoin(cause.clone()));
     let cause = cause.clone();
-    let calls: Router = Router::new().fallback(move |headers: HeaderMap| {
+    let calls: Router = Router::new().fallback(move |request: Request| {
         let failure = Failure::new(Reason::NodeStarting, cause.message());
-        std::future::ready(connect::unavailable(&headers, failure.into()))
+        connect::unavailable(request.map(Body::new), failure.into())
     });
     // Dropping the sender closes the connections that were accepted meanwhile.
     let (_stop, stopping) = watch::channel(false);
