@@ -397,6 +397,12 @@ class AnotherRelease(unittest.TestCase):
         self.assertEqual(done.returncode, 2)
         self.assertIn("log_fromat", done.stderr)
 
+    def test_the_hook_gets_no_sidecar_even_if_the_nodes_do(self) -> None:
+        objects = self.render(r"podAnnotations.linkerd\.io/inject=enabled", "--is-upgrade")
+        metadata = template(objects, "Job")["metadata"]
+        self.assertEqual(metadata["labels"]["sidecar.istio.io/inject"], "false")
+        self.assertEqual(metadata["annotations"]["linkerd.io/inject"], "disabled")
+
     def run_hook(self, directory: Path, values: str) -> subprocess.CompletedProcess[str]:
         """Runs the command of the upgrade's hook with its variables and the volumes that exist."""
         objects, root = self.render(values, "--is-upgrade"), Path(tempfile.mkdtemp(dir=directory))

@@ -19,9 +19,10 @@ spec:
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
-      labels: {{- merge (dict "app.kubernetes.io/name" (printf "%s-check" $name)) .Values.podLabels | toYaml | nindent 8 }}
+      # The sidecar of a service mesh would keep the job from ending.
+      labels: {{- merge (dict "app.kubernetes.io/name" (printf "%s-check" $name) "sidecar.istio.io/inject" "false") .Values.podLabels | toYaml | nindent 8 }}
       # The config map still has the old settings.
-      annotations: {{- merge (dict "anchorhold.toml" .Values.config) .Values.podAnnotations | toJson | nindent 8 }}
+      annotations: {{- merge (dict "anchorhold.toml" .Values.config "linkerd.io/inject" "disabled") .Values.podAnnotations | toJson | nindent 8 }}
     spec:
       {{- /* A rule that keeps the nodes apart could leave no machine for this pod. */}}
       {{- $values := set (omit .Values "affinity") "affinity" (pick (.Values.affinity | default dict) "nodeAffinity") }}
