@@ -185,6 +185,11 @@ impl<'r> Fields<'r, '_> {
                 Role::Field(field, _) => self.coverage.fields[field as usize] = true,
                 Role::QuaternionPart(_) => self.coverage.fields[Field::Orientation as usize] = true,
                 Role::Property if value.is_absent() => self.note_empty(name),
+                Role::Hemisphere(_)
+                    if value.is_absent() && self.columns.property(name) == Role::Property =>
+                {
+                    self.note_empty(name);
+                }
                 Role::Property | Role::LeftOut | Role::Hemisphere(_) => {}
             }
         }
@@ -204,7 +209,7 @@ impl<'r> Fields<'r, '_> {
         for ((name, value), role) in cells {
             match *role {
                 Role::LeftOut | Role::QuaternionPart(_) => {}
-                Role::Hemisphere(_) => self.keep_unless_hemisphere((name, value))?,
+                Role::Hemisphere(_) => self.keep_as_property((name, value))?,
                 Role::Property => self.add_property(name, value)?,
                 Role::Field(field, _) => match self.known[field as usize].replace((name, value)) {
                     Some((first, other)) if other.as_str() != value.as_str() => {

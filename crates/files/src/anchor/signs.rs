@@ -57,13 +57,12 @@ impl Fields<'_, '_> {
         Ok((degrees[0], degrees[1]))
     }
 
-    /// Keeps a value that only stands under the name of a hemisphere.
-    pub(super) fn keep_unless_hemisphere(&mut self, (name, value): Cell<'_>) -> Result<(), Fault> {
-        if !hemisphere::sides(value.as_str()).is_empty() {
-            return Ok(());
-        }
+    /// Keeps a hemisphere as a property too, unless `--keep` leaves it out.
+    pub(super) fn keep_as_property(&mut self, (name, value): Cell<'_>) -> Result<(), Fault> {
         let role = self.columns.property(name);
-        self.findings.note_role(name, role, Shape::default());
+        if hemisphere::sides(value.as_str()).is_empty() {
+            self.findings.note_role(name, role, Shape::default());
+        }
         if role == Role::Property { self.add_property(name, value) } else { Ok(()) }
     }
 }

@@ -106,25 +106,34 @@ fn a_column_with_the_hemisphere_gives_the_sign() {
         "Lat Hemisphere (N/S),Hemisphere of longitude",
         "North or South,lonEW",
     ] {
-        for values in ["S,W", "south, West", "South latitude,Oeste"] {
-            row(names, values).gives(&["2: -1 -2 3"]).says_nothing();
+        for (values, degrees) in [
+            ("S,W", "-1 -2"),
+            ("south,West", "-1 -2"),
+            ("South latitude,Oeste", "-1 -2"),
+            ("N,e", "1 2"),
+        ] {
+            let cells = names.split(',').zip(values.split(','));
+            let mut kept = Vec::from_iter(cells.map(|(name, value)| format!("{name}={value}")));
+            kept.sort();
+            let expected = format!("2: {degrees} 3 {}", kept.join(" "));
+            row(names, values).gives(&[&expected]).says_nothing();
         }
-        row(names, "N,e").gives(&["2: 1 2 3"]).says_nothing();
     }
-    row("Hemisphere", "Southern").gives(&["2: -1 2 3"]);
-    row("Hemisphere", "NW").gives(&["2: 1 -2 3"]);
-    csv("lat,dir1,lon,dir2\n1°30',S,2,W\n").gives(&["2: -1.5 -2 0"]);
-    ndjson(r#"{"GPSLatitude":1,"GPSLatitudeRef":"S","GPSLongitude":2}"#).gives(&["1: -1 2 0"]);
-    csv("a,a_ref,lon\n1,S,2\n").column("latitude", "a").gives(&["2: -1 2 0"]);
-    row("N/S,E/W", "S,E").mapping(|it| it.swaps_lat_lon = true).gives(&["2: -2 1 3"]);
-    row("N/S,a", "S,b").mapping(|it| it.keep = vec!["a".into()]).gives(&["2: -1 2 3 a=b"]);
+    row("Hemisphere", "Southern").gives(&["2: -1 2 3 Hemisphere=Southern"]);
+    row("Hemisphere", "NW").gives(&["2: 1 -2 3 Hemisphere=NW"]);
+    csv("lat,dir1,lon,dir2\n1°30',S,2,W\n").gives(&["2: -1.5 -2 0 dir1=S dir2=W"]);
+    ndjson(r#"{"GPSLatitude":1,"GPSLatitudeRef":"S","GPSLongitude":2}"#)
+        .gives(&["1: -1 2 0 GPSLatitudeRef=S"]);
+    csv("a,a_ref,lon\n1,S,2\n").column("latitude", "a").gives(&["2: -1 2 0 a_ref=S"]);
+    row("N/S,E/W", "S,E").mapping(|it| it.swaps_lat_lon = true).gives(&["2: -2 1 3 E/W=E N/S=S"]);
+    row("N/S,a", " S,b").mapping(|it| it.keep = vec!["a".into()]).gives(&["2: -1 2 3 a=b"]);
 }
 
 #[test]
 fn a_hemisphere_keeps_a_sign_that_agrees_and_refuses_one_that_does_not() {
     csv("lat,NS,lon,EW\n-1,S,2 W,W\n0,S,2,E\n-1,N,2,E\n1 N,S,2,E\n1,W,2,S\n1,N,2,O\n").gives(&[
-        "2: -1 -2 0",
-        "3: 0 2 0",
+        "2: -1 -2 0 EW=W NS=S",
+        "3: 0 2 0 EW=E NS=S",
         "4! contradicts the latitude -1",
         "5! contradicts the latitude 1",
         "6! of the other coordinate",
@@ -140,7 +149,7 @@ fn other_directions_and_references_give_no_sign() {
     }
     row("S/N", "4711").gives(&["2: 1 2 3 S/N=4711"]).says_nothing();
     row("lat_ref", "WGS84").gives(&["2: 1 2 3 lat_ref=WGS84"]).says("names no hemisphere");
-    row("NS,EW", ",W").gives(&["2: 1 -2 3"]).says("NS names no hemisphere");
+    row("NS,EW", ",W").gives(&["2: 1 -2 3 EW=W"]).says("NS names no hemisphere");
     row("NS", "S").mapping(|it| it.drop = vec!["NS".into()]).gives(&["2: 1 2 3"]);
 }
 
