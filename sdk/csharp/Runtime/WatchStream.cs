@@ -59,7 +59,7 @@ namespace Anchorhold
             using var ended = CancellationTokenSource.CreateLinkedTokenSource(cancel, transport.Closed);
             while (true)
             {
-                var (stream, next) = await OpenAsync(transport, request, timeout, cancel).ConfigureAwait(false);
+                var (stream, next) = await OpenAsync(transport, request, timeout, isMirror: onBreak != null, cancel).ConfigureAwait(false);
                 AnchorholdException? error = null;
                 using (stream)
                 {
@@ -99,13 +99,14 @@ namespace Anchorhold
             response.Dispose();
         }
 
-        private static Task<(WatchStream, WatchResponse)> OpenAsync(Transport transport, WatchRequest request, TimeSpan? timeout, CancellationToken cancel)
+        private static Task<(WatchStream, WatchResponse)> OpenAsync(
+            Transport transport, WatchRequest request, TimeSpan? timeout, bool isMirror, CancellationToken cancel)
         {
             var message = Json.Write(request);
             var body = new byte[HeaderBytes + message.Length];
             BinaryPrimitives.WriteInt32BigEndian(body.AsSpan(1), message.Length);
             message.CopyTo(body, HeaderBytes);
-            return new Attempts(transport, Path, body, timeout: timeout).RunAsync(async (response, endpoint, attempt) =>
+            return new Attempts(transport, Path, body, timeout: timeout) { FetchesTokenOnce = isMirror }.RunAsync(async (response, endpoint, attempt) =>
             {
                 var stream = new WatchStream(transport, response, endpoint);
                 try

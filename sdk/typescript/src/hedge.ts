@@ -39,14 +39,14 @@ export class Hedging {
   async race(url: string, plan: HedgePlan, post: (signal: AbortSignal) => Promise<Response>): Promise<Response> {
     const open = new Set<AbortController>();
     let timer: ReturnType<typeof setTimeout> | undefined;
-    const first = new Promise<[Response, AbortController, number]>((resolve, reject: (error: unknown) => void) => {
+    const first = new Promise<[Response, AbortController, number]>((resolve, reject) => {
       const send = (copies: number): void => {
         const [own, begun] = [new AbortController(), performance.now()];
         open.add(own);
         if (copies > 0) plan.onCopy();
         if (copies < COPIES_MAX) timer = setTimeout(() => send(copies + 1), copies === 0 ? plan.delayMs : plan.gapMs);
         post(own.signal).then((response) => resolve([response, own, performance.now() - begun]), (error: unknown) => {
-          if (copies === 0 || endsAttempt(error)) reject(error);
+          if (copies === 0 || endsAttempt(error)) reject(error instanceof Error ? error : new Error(String(error)));
         });
       };
       send(0);

@@ -45,7 +45,7 @@ export class Mirror {
 
   private async run(query: MirrorQuery): Promise<void> {
     const { signal } = this.closing;
-    const options = { signal, timeoutMs: Math.min(this.transport.timeoutMs ?? Infinity, OPEN_MS_MAX) };
+    const options = { signal, fetchesTokenOnce: true, timeoutMs: Math.min(this.transport.timeoutMs ?? Infinity, OPEN_MS_MAX) };
     for (let pauseMs = PAUSE_MS_MIN; !this.closed; pauseMs = Math.min(2 * pauseMs, PAUSE_MS_MAX)) {
       try {
         const request = { ...query, includeExisting: true, resumeToken: this.resumeToken };

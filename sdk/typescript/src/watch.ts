@@ -2,7 +2,7 @@
 
 import type { WatchRequest, WatchResponse } from "./api.gen.js";
 import { AnchorholdError, isFailure, unanswered } from "./error.js";
-import { type CallOptions, finiteNumbers, type Init, pathOf, sleep, type Transport } from "./transport.js";
+import { finiteNumbers, type Init, pathOf, type RunOptions, sleep, type Transport } from "./transport.js";
 
 /** Silence after which a stream counts as broken. */
 const SILENCE_MS_MAX = 15_000;
@@ -78,7 +78,7 @@ class Stream {
   }
 }
 
-function open(transport: Transport, request: Init<WatchRequest>, options: CallOptions): Promise<[Stream, WatchResponse]> {
+function open(transport: Transport, request: Init<WatchRequest>, options: RunOptions): Promise<[Stream, WatchResponse]> {
   const message = new TextEncoder().encode(JSON.stringify(request, finiteNumbers));
   const body = new Uint8Array(HEADER_BYTES + message.length);
   new DataView(body.buffer).setUint32(1, message.length);
@@ -93,7 +93,7 @@ function open(transport: Transport, request: Init<WatchRequest>, options: CallOp
 
 /** `onBreak` is called before the watch resumes. */
 export async function* watch(
-  transport: Transport, request: Init<WatchRequest>, options: CallOptions, onBreak?: (error: AnchorholdError) => void,
+  transport: Transport, request: Init<WatchRequest>, options: RunOptions, onBreak?: (error: AnchorholdError) => void,
 ): AsyncGenerator<WatchResponse, void> {
   let [resumeToken, lastBreak] = [request.resumeToken, { reason: "", time: -Infinity }];
   for (;;) {

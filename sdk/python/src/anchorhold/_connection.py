@@ -91,7 +91,8 @@ class Connection:
                     due = now + (_DIAL_GAP_S * 1.5 ** (len(probes) - 1) if probes else head_start_s)
                     untried = (it for it in (old, self.channel) if it not in probes.values())
                     channel = next(untried, None) or self._new_channel()
-                    probe: Any = channel.unary_unary(PROBE).future(b"")
+                    stub: Any = channel.unary_unary(PROBE)
+                    probe = stub.future(b"")
                     probes[probe] = channel
                     probe.add_done_callback(ended.put)
                 with suppress(queue.Empty):
