@@ -209,7 +209,7 @@ impl<'r> Fields<'r, '_> {
         for ((name, value), role) in cells {
             match *role {
                 Role::LeftOut | Role::QuaternionPart(_) => {}
-                Role::Hemisphere(_) => self.keep_as_property((name, value))?,
+                Role::Hemisphere(_) => self.keep_hemisphere((name, value))?,
                 Role::Property => self.add_property(name, value)?,
                 Role::Field(field, _) => match self.known[field as usize].replace((name, value)) {
                     Some((first, other)) if other.as_str() != value.as_str() => {

@@ -58,7 +58,7 @@ impl Fields<'_, '_> {
     }
 
     /// Keeps a hemisphere as a property too, unless `--keep` leaves it out.
-    pub(super) fn keep_as_property(&mut self, (name, value): Cell<'_>) -> Result<(), Fault> {
+    pub(super) fn keep_hemisphere(&mut self, (name, value): Cell<'_>) -> Result<(), Fault> {
         let role = self.columns.property(name);
         if hemisphere::sides(value.as_str()).is_empty() {
             self.findings.note_role(name, role, Shape::default());
