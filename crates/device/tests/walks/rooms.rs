@@ -3,6 +3,7 @@
 use anchorhold_device::build::{Build, check_request};
 use anchorhold_device::convert::observation_from_wire;
 use anchorhold_device::frame::without_image;
+use anchorhold_localization::Doubt;
 use anchorhold_mapping::synthetic::{Texture, Wall, camera};
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire, vector_to_wire};
 use anchorhold_proto::v1;
@@ -161,10 +162,10 @@ fn on_wallpaper_evidence_adds_no_trust_and_a_user_who_faces_the_anchor_gets_no_w
 
 /// Two bays, 6 m apart along x. They share a door and the pillar beside it, and differ in the rest.
 fn corridor() -> Vec<Cuboid> {
-    let mut cuboids = vec![Cuboid::new([-3.0, -1.3, 0.0], [12.0, 2.6, 3.0], 1.6, 40)];
+    let mut cuboids = vec![Cuboid::new([-3.0, -1.3, 0.0], [12.0, 2.6, 3.0], 2.0, 40)];
     for x in [0.0, 6.0] {
-        cuboids.push(Cuboid::new([x - 0.3, -1.3, 0.0], [0.6, 2.0, 0.05], 0.6, 50));
-        cuboids.push(Cuboid::new([x + 0.5, -1.3, 0.0], [0.3, 2.6, 0.5], 0.6, 60));
+        cuboids.push(Cuboid::new([x - 0.3, -1.3, 0.0], [0.6, 2.0, 0.05], 0.4, 50));
+        cuboids.push(Cuboid::new([x + 0.5, -1.3, 0.0], [0.3, 2.6, 0.5], 0.25, 60));
     }
     cuboids
 }
@@ -177,7 +178,15 @@ fn in_a_corridor_the_anchor_is_found_at_its_own_door_and_not_at_a_like_one() {
         shares(count).map(move |at| look([door_x - 0.8 + 1.6 * at, 0.2, 2.6], [door_x, 0.0, 0.0]))
     };
     let hosted = host(&render, past(0.0, 8));
-    for marks in play(&hosted, &render, past(6.0, 9).chain(past(0.0, 3))) {
-        assert_eq!(marks, ".........+++");
+    let (mut response, mut refusals) = (v1::LocalizeResponse::default(), 0);
+    for (pose, second) in past(6.0, 9).zip(0_u8..) {
+        let query = observation_from_wire(&without_image(frame(&render, &pose)).unwrap()).unwrap();
+        response = hosted.localize(&query, Some(second.into()), &response.evidence);
+        assert!(response.anchors.iter().all(|found| !found.trusted), "second {second}");
+        let warnings = response.anchors.iter().map(|found| &found.warning);
+        let reasons = warnings.chain(response.misses.iter().map(|miss| &miss.message));
+        refusals += reasons.filter(|it| **it == Doubt::LookAlike.to_string()).count();
     }
+    assert!(0 < refusals && !response.evidence.is_empty());
+    assert_eq!(play(&hosted, &render, past(0.0, 2)), ["++", "++"]);
 }

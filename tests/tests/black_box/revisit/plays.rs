@@ -44,7 +44,7 @@ const CORRIDOR: Recording = Recording {
     surroundings: 15,
     gap: 4,
     plays: 2,
-    short_tier: &["at 36"],
+    short_tier: &["at 20", "at 28"],
 };
 const BYTES_PER_S_MAX: f64 = 35_000.0;
 
