@@ -8,6 +8,7 @@ The drivers' commands, beside those of test_walk.py: `device(mode, folder)` open
 `device` also takes `mapBytesMax`, and `failing`: the range of the store's calls that fail, which
 `storeCalls` counts. `report` is a download that returns its report. `buildMap(frames, placed)`
 returns the text for `hostMap(value, space)`, and `deviceError` that of the device's error.
+`hostTwice` hosts that text at two positions. `mapState(id)` also returns whether the map is held.
 """
 
 import contextlib
@@ -18,6 +19,7 @@ import shutil
 import sys
 import tempfile
 import threading
+import time
 import unittest
 from collections.abc import Iterator
 from functools import cache, partial
@@ -332,6 +334,49 @@ class Faults(WithDevices):
 
         self.each(case)
 
+    def test_a_device_says_what_it_lacks_and_is_not_done_without_a_map(self) -> None:
+        budget = max(self.client.get_anchor(id).feature_map.size_bytes for id in self.ids)
+        door = self.client.create_anchor(ah.LocalPose(next(SPACES), 0, 0), alias="held-door")
+        self.client.set_feature_map(door, self.client.get_feature_map(self.place))
+        name, mistyped = "alias:held-door", "alias:held-dor"
+
+        def check(driver: Driver, id: str, state: str, hint: str, words: str) -> None:
+            walker = Walker(driver, ids=[id])
+            walker.see(wall_ahead())
+            self.assertEqual(driver("mapState", id=id), [state, state == "held"])
+            self.assertEqual(walker.state["hint"], hint)
+            self.assertRegex(driver("deviceError"), words)
+
+        def case(driver: Driver) -> None:
+            self.open(driver, "local", budget=budget)
+            driver("download", ids=[name])
+            check(driver, name, "held", "done", "^$")
+            driver("dropMap", id=name)
+            check(driver, name, "not_downloaded", "look_around", f"{name}: .* no map")
+            for id in name, self.other:
+                driver("download", ids=[id])
+            check(driver, name, "evicted", "look_around", f"evicted .*{door.id}")
+            driver("download", ids=[mistyped])
+            check(driver, mistyped, "gone", "done", mistyped)
+            folder = self.open_with_place(driver, "follow")
+            with self.network(driver, "hangs"):
+                self.open(driver, "follow", folder)
+                check(driver, self.other, "not_downloaded", "look_around", self.other)
+
+        self.each(case)
+
+    def test_with_a_search_interval_of_0_a_frame_waits_for_a_slow_node(self) -> None:
+        def case(driver: Driver) -> None:
+            self.open_with_place(driver, "follow")
+            walker = Walker(driver, ids=self.ids, everyFrame=True)
+            walker.see(wall_ahead())
+            # Both ways together take longer than a resolver with another interval waits.
+            with mock.patch.object(driver.proxy, "count", lambda *_, **__: time.sleep(0.3)):
+                walker.see(second_wall(8))
+            self.assertEqual(set(walker.state["anchors"]), set(self.ids))
+
+        self.each(case)
+
     def test_many_notes_hide_no_place_and_are_read_again_only_if_they_change(self) -> None:
         space, feature_map = next(SPACES), self.client.get_feature_map(self.place)
         place = self.client.create_anchor(ah.LocalPose(space, 10, 0))
@@ -404,6 +449,7 @@ class Faults(WithDevices):
             for _ in range(2):
                 folder = self.open(driver, "follow", known_ids=True)
                 id = driver("hostMap", value=kept, space=space)
+            self.assertEqual(driver("hostTwice", value=kept, space=space), [id, id])
             driver("check")
             self.assertEqual([it.id for it in self.client.list_anchors(space=space)], [id])
             with self.network(driver, "ends"):

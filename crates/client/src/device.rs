@@ -13,11 +13,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
-pub use anchorhold_device::Downloaded;
 use anchorhold_device::{
     Call, Engine, EngineConfig, EngineStatus, Fallback, Reply, StoreCall, StoreReply, Timestamp,
     frame,
 };
+pub use anchorhold_device::{Downloaded, MapState};
 use anchorhold_proto::Failure;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -28,6 +28,7 @@ pub use self::hosting::{BuiltMap, session_file};
 pub use self::store::{FolderStore, Store};
 use crate::frame::compressed;
 use crate::resolver::local::{Local, Purpose};
+use crate::resolver::lowercase_id;
 use crate::{Client, ClientError, v1};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -104,6 +105,8 @@ struct Held {
     version: u64,
     anchors: BTreeMap<String, v1::Anchor>,
     mapped: BTreeSet<String>,
+    states: BTreeMap<String, MapState>,
+    lack: Option<String>,
     status: EngineStatus,
     /// The next download that succeeds clears both, and the next check only the second.
     error: Option<ClientError>,
@@ -130,10 +133,11 @@ impl Device {
     }
 
     /// Why the last check or search has failed. A failed download, lost access or a damaged store stays here
-    /// until a download succeeds.
+    /// until a download succeeds. Without a failure, it names a map that is too old or that a resolver lacks.
     pub fn error(&self) -> Option<ClientError> {
         let held = self.0.held.lock();
-        held.error.clone().or_else(|| held.check_error.clone())
+        let lack = || Some(ClientError::local(Code::FailedPrecondition, held.lack.clone()?));
+        held.error.clone().or_else(|| held.check_error.clone()).or_else(lack)
     }
 
     /// The anchors that are held: those with a map, and those that are linked with them.
@@ -141,23 +145,38 @@ impl Device {
         self.0.held.lock().anchors.values().cloned().collect()
     }
 
-    /// Whether it can resolve this anchor by itself.
+    /// Whether it can resolve this id or alias by itself.
     pub fn has_map(&self, id: &str) -> bool {
-        self.0.held.lock().mapped.contains(id)
+        self.map_state(id) == MapState::Held
+    }
+
+    /// Whether it holds the map of an id or alias, and why not.
+    pub fn map_state(&self, id: &str) -> MapState {
+        self.0.held.lock().states.get(&lowercase_id(id)).copied().unwrap_or_default()
     }
 
     /// Fetches the maps that `query` would search, the nearest first and within the budget, and the anchors that are
-    /// linked with theirs. Maps that are held are not fetched again. If it leaves anchors out, [`Self::error`]
-    /// says so.
+    /// linked with theirs. Maps that are held are not fetched again. If it leaves anchors out, evicts maps or does
+    /// not find a name, [`Self::error`] says so.
     ///
     /// # Errors
     /// As the calls; PERMISSION_DENIED if the token may not download maps. What has arrived stays.
     pub async fn download(&self, query: v1::LocalizeRequest) -> Result<(), ClientError> {
         let report = self.download_with_report(query).await?;
-        if !report.left_out.is_empty() || report.truncated {
-            let message = "the download has left anchors out: download_with_report says which";
-            self.0.held.lock().error = Some(ClientError::local(Code::ResourceExhausted, message));
-        }
+        let (code, problem) = if !report.left_out.is_empty() || report.truncated {
+            (
+                Code::ResourceExhausted,
+                "left anchors out: download_with_report says which".to_owned(),
+            )
+        } else if let Some(name) = report.missing.first() {
+            (Code::NotFound, format!("found no anchor with a map for {name}"))
+        } else if let Some(id) = report.evicted.first() {
+            (Code::ResourceExhausted, format!("evicted maps, such as that of {id}"))
+        } else {
+            return Ok(());
+        };
+        let error = ClientError::local(code, format!("the download has {problem}"));
+        self.0.held.lock().error = Some(error);
         Ok(())
     }
 
@@ -269,7 +288,12 @@ impl Device {
             (true, Purpose::Search) => Fallback::Always,
         };
         let own = request.clone();
-        let own = self.with_engine(move |engine| engine.cache.localize(own, fallback, now()));
+        let own = self.blocking(move |inner| {
+            let mut engine = inner.engine.lock();
+            let response = engine.cache.localize(own, fallback, now());
+            inner.held.lock().lack = engine.lack();
+            response
+        });
         if let Some(response) = own.await?.map_err(refused)? {
             return Ok(response);
         }
@@ -335,11 +359,13 @@ impl Inner {
         let synced = self.sync();
         let (mut engine, mut held) = (self.engine.lock(), self.held.lock());
         held.status = engine.status();
+        held.lack = engine.lack();
         if let Some(damage) = held.status.damage.take() {
             held.error = Some(ClientError::local(Code::DataLoss, damage));
         }
         if held.version != engine.cache.version() {
             held.version = engine.cache.version();
+            held.states = engine.cache.map_states();
             (held.anchors, held.mapped) = Default::default();
             for (anchor, has_map) in engine.cache.anchors() {
                 held.mapped.extend(has_map.then(|| anchor.id.clone()));

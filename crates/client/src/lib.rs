@@ -93,7 +93,8 @@ pub use client::Client;
 pub use config::{ClientConfig, RetryConfig};
 #[cfg(feature = "device")]
 pub use device::{
-    BuiltMap, Device, DeviceConfig, DeviceMode, Downloaded, FolderStore, Store, session_file,
+    BuiltMap, Device, DeviceConfig, DeviceMode, Downloaded, FolderStore, MapState, Store,
+    session_file,
 };
 pub use error::ClientError;
 pub use escape::{escape_controls, is_display_control};

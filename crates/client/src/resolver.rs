@@ -105,7 +105,7 @@ impl Resolver {
     }
 
     /// Sets the time after which a view is first searched again, and that between refreshes. With a
-    /// `search_interval` of zero it does not back off.
+    /// `search_interval` of zero it does not back off, and [`Resolver::add`] always waits for the node.
     #[must_use]
     pub fn with_intervals(mut self, search_interval: Duration, rest_interval: Duration) -> Self {
         self.schedule.set_intervals(search_interval.as_secs_f64(), rest_interval.as_secs_f64());
@@ -432,6 +432,6 @@ fn needs_larger_frame(response: &v1::LocalizeResponse) -> bool {
 }
 
 /// An id as responses spell it. An alias stays as it is.
-fn lowercase_id(name: &str) -> String {
+pub(crate) fn lowercase_id(name: &str) -> String {
     if name.starts_with(ALIAS_PREFIX) { name.to_owned() } else { name.to_ascii_lowercase() }
 }

@@ -35,6 +35,8 @@ namespace Anchorhold
         private readonly CancellationTokenSource closing = new();
         private volatile Dictionary<string, Anchor> anchors = new();
         private volatile HashSet<string> mapped = new();
+        private volatile Dictionary<string, string> states = new();
+        private volatile Exception? lack;
         // One sync of the store runs at a time.
         private readonly object syncing = new();
         private volatile DeviceLibrary.Answer status = new();
@@ -50,8 +52,11 @@ namespace Anchorhold
         /// <summary>By id: the anchors with a map, and those that are linked with them. They are there without a network.</summary>
         public IReadOnlyDictionary<string, Anchor> Anchors => anchors;
 
-        /// <summary>Why the last check or search has failed. A failed download, lost access or a damaged store stays here until a download succeeds.</summary>
-        public Exception? Error => lastingError ?? lastError;
+        /// <summary>
+        /// Why the last check or search has failed. A failed download, lost access or a damaged store stays here until a download succeeds.
+        /// Without a failure, it names a map that is too old or that a resolver lacks.
+        /// </summary>
+        public Exception? Error => lastingError ?? lastError ?? lack;
 
         /// <summary>The library's last answer to "status".</summary>
         internal DeviceLibrary.Answer Status => status;
@@ -78,19 +83,25 @@ namespace Anchorhold
             return device;
         });
 
-        /// <summary>Whether it can resolve this anchor by itself.</summary>
-        public bool HasMap(string id) => mapped.Contains(id);
+        /// <summary>Whether it can resolve this id or alias by itself.</summary>
+        public bool HasMap(string id) => mapped.Contains(id) || (id != null && MapStateOf(id) == MapState.Held);
+
+        /// <summary>Whether it holds the map of an id or alias, and why not.</summary>
+        public MapState MapStateOf(string id) =>
+            states.TryGetValue(Resolver.AsInResponses(id), out var name) && Enum.TryParse<MapState>(name.Replace("_", ""), true, out var state) ? state : MapState.NotDownloaded;
 
         /// <summary>
         /// Fetches the maps that a resolver with this query would search, the nearest first and within MapBytesMax, and the anchors that are
         /// linked with theirs. Maps that are held are not fetched again, and what has arrived stays if it fails. Progress is from 0 to 1.
-        /// If it leaves anchors out, <see cref="Error"/> says so.
+        /// If it leaves anchors out, evicts maps or does not find a name, <see cref="Error"/> says so.
         /// </summary>
         public async Task DownloadAsync(LocalizeRequest query, IProgress<double>? progress = null, CancellationToken cancel = default)
         {
             var report = await DownloadWithReportAsync(query, progress, cancel).ConfigureAwait(false);
-            const string message = "the download has left anchors out: DownloadWithReportAsync says which";
-            if (report.LeftOut.Count > 0 || report.Truncated) NoteError(AnchorholdException.Local("resource_exhausted", message, "never", "final"), lasts: true);
+            void Note(string code, string problem) => NoteError(AnchorholdException.Local(code, $"the download has {problem}", "never", "final"), lasts: true);
+            if (report.LeftOut.Count > 0 || report.Truncated) Note("resource_exhausted", "left anchors out: DownloadWithReportAsync says which");
+            else if (report.Missing.Count > 0) Note("not_found", $"found no anchor with a map for {report.Missing[0]}");
+            else if (report.Evicted.Count > 0) Note("resource_exhausted", $"evicted maps, such as that of {report.Evicted[0]}");
         }
 
         /// <summary>As <see cref="DownloadAsync"/>, and returns what it has left out.</summary>
@@ -131,8 +142,20 @@ namespace Anchorhold
             return new BuiltMap { FeatureMap = built.FeatureMap!, Summary = built.Summary!, RequestId = Guid.NewGuid().ToString() };
         }
 
-        /// <summary>Creates the anchor with a built map. Repeat it with the same arguments until it succeeds: that creates one anchor.</summary>
-        public Task<Hosted> HostMapAsync(BuiltMap built, Anchor anchor, CancellationToken cancel = default) => SendAsync(built, Json.Copy(anchor), status.Clears, cancel);
+        /// <summary>Creates <see cref="BuiltMap.Anchor"/>, or else the given anchor, with a built map. Repeat it until it succeeds: that creates one anchor.</summary>
+        public async Task<Hosted> HostMapAsync(BuiltMap built, Anchor anchor, CancellationToken cancel = default)
+        {
+            try
+            {
+                return await SendAsync(built, built.Anchor ??= Json.Copy(anchor), status.Clears, cancel).ConfigureAwait(false);
+            }
+            catch (AnchorholdException error) when (error.Code is "invalid_argument" or "already_exists" or "permission_denied" or "failed_precondition")
+            {
+                // The fields are refused, so the next attempt may have others.
+                built.Anchor = null;
+                throw;
+            }
+        }
 
         /// <summary>As the client's ExtendMapAsync. Unless the mode is Follow, the map is downloaded and extended here.</summary>
         public async Task<Hosted> ExtendMapAsync(
@@ -159,7 +182,9 @@ namespace Anchorhold
         {
             var fields = new JObject { ["request"] = Json.Tree(request), ["fallback"] = status.MayReachNode ? fallback : "never" };
             fields["request"]!["observation"] = Json.Tree(Axes.ToApi(frame));
-            return library.Exchange("localize", fields).ResponseAs<LocalizeResponse>();
+            var answer = library.Exchange("localize", fields).Checked();
+            NoteLack(answer.Lack);
+            return answer.ResponseAs<LocalizeResponse>();
         });
 
         internal Task<Observation> ExtractAsync(Frame frame) =>
@@ -178,6 +203,8 @@ namespace Anchorhold
             if (lasts) lastingError = error;
             lastError = error;
         }
+
+        private void NoteLack(string? message) => lack = message == null ? null : AnchorholdException.Local("failed_precondition", message, "never", "final");
 
         private static Task<Exception?> Quietly(Task work) => work.ContinueWith<Exception?>(done => done.Exception, TaskScheduler.Default);
 
@@ -312,7 +339,8 @@ namespace Anchorhold
         private void Publish()
         {
             var latest = library.Exchange("status", new() { ["version"] = version }).Checked();
-            if (latest.Held is { } held) (version, anchors, mapped) = (held.Version, held.Anchors.ToDictionary(it => it.Id), new(held.Mapped));
+            if (latest.Held is { } held) (version, anchors, mapped, states) = (held.Version, held.Anchors.ToDictionary(it => it.Id), new(held.Mapped), held.States);
+            NoteLack(latest.Lack);
             if (latest.Damage != null) NoteError(new InvalidDataException(latest.Damage), lasts: true);
             status = latest;
         }

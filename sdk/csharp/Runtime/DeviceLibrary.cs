@@ -74,7 +74,9 @@ namespace Anchorhold
             // The node's refusal ends the download.
             [Preserve] public bool Stop { get; set; }
             [Preserve] public Failure? Error { get; set; }
-            // Of the call "status". Held has the last three, and is null if they have not changed.
+            // Names a map that is too old, or that a frame needs.
+            [Preserve] public string? Lack { get; set; }
+            // Of the call "status". Held has the last four, and is null if they have not changed.
             [Preserve] public long News { get; set; }
             [Preserve] public long Clears { get; set; }
             [Preserve] public bool MayReachNode { get; set; }
@@ -83,6 +85,7 @@ namespace Anchorhold
             [Preserve] public ulong Version { get; set; }
             [Preserve] public List<Api.Anchor> Anchors { get; set; } = new();
             [Preserve] public List<string> Mapped { get; set; } = new();
+            [Preserve] public Dictionary<string, string> States { get; set; } = new();
 
             internal byte[] Raw { get; set; } = Array.Empty<byte>();
 

@@ -22,6 +22,25 @@ namespace Anchorhold
         Keypoints,
     }
 
+    /// <summary>Whether a device holds a map, and why not.</summary>
+    public enum MapState
+    {
+        /// <summary>The map has not arrived, or the app has dropped it.</summary>
+        NotDownloaded,
+
+        /// <summary>The device can resolve the anchor by itself.</summary>
+        Held,
+
+        /// <summary>The map does not fit MapBytesMax, or has made room for others.</summary>
+        Evicted,
+
+        /// <summary>By the device's clock, no node has confirmed the anchor within MaxAge.</summary>
+        TooOld,
+
+        /// <summary>The name has no anchor with a map.</summary>
+        Gone,
+    }
+
     /// <summary>
     /// A key-value store of the app's, for one user. A device touches only keys that begin with "anchorhold-", from one pool thread at a time.
     /// </summary>
@@ -86,6 +105,9 @@ namespace Anchorhold
 
         /// <summary>Makes all attempts to send it create one anchor.</summary>
         [Preserve, JsonProperty("requestId", Required = Required.Always)] public string RequestId { get; set; } = "";
+
+        /// <summary>What HostMapAsync sends in place of the given anchor, until a node refuses it. Set it before the map is kept, or the first attempt does.</summary>
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
 
         /// <summary>Reads what <see cref="ToJson"/> has written.</summary>
         public static BuiltMap FromJson(string text) => Json.Read<BuiltMap>(Encoding.UTF8.GetBytes(text));

@@ -42,6 +42,8 @@ namespace Anchorhold
     {
         // An untrusted pose with this many inliers shows that the anchor is close.
         private const int SightedInliersMin = 25;
+        // A first pose with fewer inliers may be several percent off.
+        private const int StrongInliersMin = 100;
 
         // The ids that have had such a pose.
         private readonly HashSet<string> sighted = new();
@@ -77,6 +79,7 @@ namespace Anchorhold
                 var change = Tracks.TryGetValue(found.Anchor.Id, out var track) ? track.Add(result, frame, distanceM) : Change.Kept;
                 if (track == null) (Tracks[found.Anchor.Id], outcome.HasAdded) = (new Track(result, frame, distanceM), true);
                 outcome.HasTrusted = true;
+                outcome.IsWeak |= track == null && result.Inliers < StrongInliersMin;
                 outcome.HasJumped |= change == Change.Jumped;
                 outcome.HasNewDoubt |= change == Change.Doubted;
             }

@@ -12,7 +12,7 @@ namespace Anchorhold
     /// <summary>Options of a resolver.</summary>
     public sealed class ResolverOptions
     {
-        /// <summary>The time after which a view that added no anchor is first searched again. By default 2 s. With 0 it never backs off.</summary>
+        /// <summary>The time after which a view that added no anchor is first searched again. By default 2 s. With 0 it never backs off, and AddAsync always waits for the node.</summary>
         public TimeSpan SearchInterval { get; set; } = TimeSpan.FromSeconds(2);
 
         /// <summary>The time after which the anchors that were found are refreshed. By default 10 s.</summary>
@@ -148,7 +148,7 @@ namespace Anchorhold
                 if (device is { CanReplaceNode: true }) waitMs = FollowedIds().Count > 0 ? FollowingWaitMs : HoldingWaitMs;
             }
             var work = turn == null ? FollowAsync(frame, due!, it, search) : SendAsync(frame, turn, search, waitMs > 0, cancel);
-            if (turn != null && waitMs > 0 && await Task.WhenAny(work, turn.NodeCall.Task).ConfigureAwait(false) != work)
+            if (turn != null && waitMs > 0 && searchInterval > TimeSpan.Zero && await Task.WhenAny(work, turn.NodeCall.Task).ConfigureAwait(false) != work)
             {
                 work = await Task.WhenAny(work, Task.Delay(waitMs, cancel)).ConfigureAwait(false);
             }
@@ -176,7 +176,7 @@ namespace Anchorhold
         private static List<Anchor> Trusted(LocalizeResponse response) => response.Anchors.Where(it => it.Trusted).Select(it => it.Anchor).OfType<Anchor>().ToList();
 
         /// <summary>An id in lower case. An alias stays as it is.</summary>
-        private static string AsInResponses(string name) => name.StartsWith("alias:", StringComparison.Ordinal) ? name : name.ToLowerInvariant();
+        internal static string AsInResponses(string name) => name.StartsWith("alias:", StringComparison.Ordinal) ? name : name.ToLowerInvariant();
 
         private State NewState() => new(new Schedule(searchInterval.TotalSeconds, restInterval.TotalSeconds, query.Anchors != null));
 

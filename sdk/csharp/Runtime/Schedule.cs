@@ -49,6 +49,8 @@ namespace Anchorhold
         public bool HasNewDoubt;
         // The node has left candidates out.
         public bool IsCut;
+        // The first pose of an anchor has few inliers.
+        public bool IsWeak;
     }
 
     internal sealed class Schedule
@@ -66,6 +68,8 @@ namespace Anchorhold
         // The speed is measured over about this time.
         private const double ReplayWindowS = 0.1;
         private const double RefreshM = 2;
+        // After a weak first pose, anchors are refreshed at this interval for this long.
+        private const double SettlingIntervalS = 0.999, SettlingS = 5.5;
         // The least pause between other frames grows from 0 to its maximum between these times after progress.
         private const double PauseFromS = 1, EagerS = 9;
         private const double PauseSMax = 2;
@@ -91,6 +95,8 @@ namespace Anchorhold
         private double lastTime;
         // When a frame last added or moved an anchor, or the app asked for one.
         private double progressTime;
+        // When a frame last gave a weak first pose.
+        private double weakTime = double.NegativeInfinity;
         private Plan? lastSearch, lastRefresh;
         private int asked, answered = -1, confirmationsLeft, largeCredit = LargeCreditMax - LargeCost;
         // How many more frames skip the pause of a moving camera, and how many of them the last sign of a replay gave.
@@ -133,7 +139,8 @@ namespace Anchorhold
             var movingPauseS = freeFrames > 0 ? 0 : MovingPauseS;
             var pauseS = isMoving ? movingPauseS : PauseSMax * (quietS - PauseFromS) / (EagerS - PauseFromS);
             if (waitedS < Math.Min(Math.Min(pauseS, PauseSMax), Math.Min(searchIntervalS, restIntervalS))) return null;
-            var refresh = time - last.Time >= restIntervalS || !IsNear(last.Pose, pose, RefreshM, double.PositiveInfinity);
+            var isSettling = time - weakTime < SettlingS && time - Math.Max(last.Time, weakTime) >= SettlingIntervalS;
+            var refresh = isSettling || time - last.Time >= restIntervalS || !IsNear(last.Pose, pose, RefreshM, double.PositiveInfinity);
             var search = isMoving || (refresh && !needs.HasAnchors) || IsSearchDue(time, pose, needs);
             return search || refresh ? For(search, refresh, search ? SearchCredit(isMoving, quietS < EagerS) : Credit) : (Plan?)null;
         }
@@ -161,6 +168,7 @@ namespace Anchorhold
             }
             (lastTime, answered, HasAdded) = (plan.Time, plan.Asked, outcome.HasAdded);
             confirmationsLeft = outcome.HasNewDoubt ? Confirmations : Math.Max(confirmationsLeft - 1, 0);
+            if (outcome.IsWeak) weakTime = plan.Time;
             if (plan.IsRefresh) lastRefresh = plan;
             // An anchor that was found before has kept the others from a large frame.
             var isMasked = plan.IsRefresh && outcome.HasTrusted && !outcome.HasAdded;

@@ -20,6 +20,7 @@ static class TraceTests
                 var outcome = new Outcome
                 {
                     HasTrusted = has("trusted"), HasAdded = has("added"), HasJumped = has("jumped"), HasSighted = has("sighted"), HasNewDoubt = has("doubted"), IsCut = has("cut"),
+                    IsWeak = has("weak"),
                 };
                 var sent = new List<object>();
                 for (var index = 0; index < number("frames"); index++)

@@ -53,7 +53,7 @@ class Traces(unittest.TestCase):
             if "ask" in step:
                 schedule.ask()
             needs = Needs(*(it in step for it in ("anchors", "candidates", "doubts")))
-            flags = "trusted", "added", "jumped", "sighted", "doubted", "cut"
+            flags = "trusted", "added", "jumped", "sighted", "doubted", "cut", "weak"
             sent = []
             for index in range(step["frames"]):
                 ms, mm, deg = ms + step["ms"], mm + step["mm"], deg + step["deg"]

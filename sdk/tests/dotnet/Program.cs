@@ -112,7 +112,7 @@ async Task<object> RunPhone(Request it)
     switch (it.Command)
     {
         case "resolver":
-            resolver = client.CreateResolver(QueryOf(it), new() { Clock = () => clock, PlaceBySpace = true, Device = device, KeepFrames = true });
+            resolver = client.CreateResolver(QueryOf(it), new() { Clock = () => clock, PlaceBySpace = true, Device = device, KeepFrames = true, SearchInterval = it.EveryFrame ? TimeSpan.Zero : new ResolverOptions().SearchInterval });
             return null;
         case "add":
             if (it.Refresh) resolver.Refresh();
@@ -141,12 +141,20 @@ async Task<object> RunPhone(Request it)
             return (await device.BuildMapAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed))).ToJson();
         case "hostMap":
             return (await device.HostMapAsync(BuiltMap.FromJson(it.Value), new() { Pose = new() { Local = new() { Space = it.Space } } })).Anchor.Id;
+        case "hostTwice":
+            var built = BuiltMap.FromJson(it.Value);
+            var first = await device.HostMapAsync(built, new() { Pose = new() { Local = new() { Space = it.Space } } });
+            var second = await device.HostMapAsync(BuiltMap.FromJson(built.ToJson()), new() { Pose = new() { Local = new() { Space = it.Space, XM = 3 } } });
+            return new[] { first.Anchor.Id, second.Anchor.Id };
+        case "mapState":
+            string[] states = ["not_downloaded", "held", "evicted", "too_old", "gone"];
+            return new object[] { states[(int)device.MapStateOf(it.Id)], device.HasMap(it.Id) };
         case "deviceError":
             return device.Error?.Message ?? "";
         case "storeCalls":
             return store.Calls;
         case "check" or "dropMap":
-            await (it.Command == "check" ? device.CheckAsync() : device.DropMapAsync());
+            await (it.Command == "check" ? device.CheckAsync() : device.DropMapAsync(it.Id));
             return null;
         case "held":
             return device.Anchors.Keys.ToDictionary(id => id, device.HasMap);
@@ -197,4 +205,4 @@ record struct Request(
     string Command, string Endpoints, Queue<string> Tokens, double TimeoutS, string CaPem, bool KeepOpen, uint Space, double X, string Id,
     string Key, string Value, uint PageSize, int Count, Shot[] Frames, float[] Placed, List<string> Ids, bool Alone,
     string RequestId, string Other, float[] OtherPose, string LinkedTo, Shot Frame, bool Refresh, double TimeS, string Mode, string Folder,
-    bool? Surroundings, int[] Failing, long MapBytesMax);
+    bool? Surroundings, int[] Failing, long MapBytesMax, bool EveryFrame);

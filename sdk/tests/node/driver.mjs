@@ -95,7 +95,7 @@ const commands = {
     return poses;
   },
   resolver(query) {
-    resolver = client.resolver(queryOf(query), { clockMs: () => clockMs, placeBySpace: true, device, keepFrames: true });
+    resolver = client.resolver(queryOf(query), { clockMs: () => clockMs, placeBySpace: true, device, keepFrames: true, searchIntervalMs: query.everyFrame ? 0 : undefined });
   },
   async add({ frame, refresh, timeS = 0 }) {
     if (refresh) resolver.refresh();
@@ -116,10 +116,17 @@ const commands = {
   report: (query) => device.downloadWithReport(queryOf(query)).then((it) => [it.mapped, it.leftOut, it.missing, it.evicted, it.truncated]),
   buildMap: async ({ frames, placed }) => JSON.stringify(await device.buildMap(await Promise.all(frames.map(frameOf)), poseOf(placed))),
   hostMap: async ({ value, space }) => (await device.hostMap(JSON.parse(value), { pose: { local: { space } } })).anchor.id,
+  async hostTwice({ value, space }) {
+    const built = JSON.parse(value);
+    const first = await device.hostMap(built, { pose: { local: { space } } });
+    const second = await device.hostMap(JSON.parse(JSON.stringify(built)), { pose: { local: { space, xM: 3 } } });
+    return [first.anchor.id, second.anchor.id];
+  },
+  mapState: ({ id }) => [device.mapState(id), device.hasMap(id)],
   deviceError: () => device.error?.message ?? "",
   storeCalls: () => store.calls,
   check: () => device.check(),
-  dropMap: () => device.dropMap(),
+  dropMap: ({ id }) => device.dropMap(id),
   held: () => Object.fromEntries([...device.anchors.keys()].map((id) => [id, device.hasMap(id)])),
   endModule: () => instances.forEach((it) => it.close()),
   record: ({ key }) => (key === "capture" ? capture : resolver).record(),

@@ -16,6 +16,7 @@ from anchorhold import _jpeg
 
 OPTIONAL = dict.fromkeys(["id", "ids", "other", "requestId", "linkedTo", "refresh", "timeS"]) | {
     "direct": True,
+    "everyFrame": False,
     "surroundings": True,
 }
 IS_ASYNC = sys.argv[1:] == ["asyncio"]
@@ -138,6 +139,7 @@ async def run_phone(it):
         case "resolver":
             clock_s[0] = 0
             more = {"place_by_space": True, "device": device, "keep_frames": True}
+            more |= {"search_interval_s": 0} if it.everyFrame else {}
             resolver = make_resolver(**query_of(it), clock=lambda: clock_s[0], **more)
         case "add":
             if it.refresh:
@@ -240,6 +242,13 @@ def run_device(it):
             return device.build_map(*given, axes="opengl").to_json()
         case "hostMap":
             return device.host_map(ah.BuiltMap(it.value), ah.LocalPose(it.space, 0, 0)).anchor.id
+        case "hostTwice":
+            built = ah.BuiltMap(it.value)
+            first = device.host_map(built, ah.LocalPose(it.space, 0, 0))
+            second = device.host_map(ah.BuiltMap(built.to_json()), ah.LocalPose(it.space, 3, 0))
+            return [first.anchor.id, second.anchor.id]
+        case "mapState":
+            return [device.map_state(it.id), device.has_map(it.id)]
         case "deviceError":
             return str(device.error or "")
         case "storeCalls":
@@ -247,7 +256,7 @@ def run_device(it):
         case "check":
             device.check()
         case "dropMap":
-            device.drop_map()
+            device.drop_map(it.id)
         case "held":
             return {id: device.has_map(id) for id in device.anchors}
         case "record":

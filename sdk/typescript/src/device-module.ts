@@ -26,6 +26,8 @@ export interface Answer<Response = unknown> {
   /** The node's refusal ends the download. */
   stop?: boolean;
   error?: Failure;
+  /** Names a map that is too old, or that a frame needs. */
+  lack?: string;
 }
 
 /** The module has ended in a call, and holds nothing any more. */

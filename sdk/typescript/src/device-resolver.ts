@@ -65,7 +65,7 @@ export class DeviceResolver extends Resolver {
       if (timer === undefined || options?.signal?.aborted) throw error;
       this.device.noteError(error);
     });
-    await Promise.race([sent, late]).finally(() => clearTimeout(timer));
+    await (this.options.searchIntervalMs === 0 ? sent : Promise.race([sent, late])).finally(() => clearTimeout(timer));
   }
 
   protected override copy(frame: AnyFrame): Promise<AnyFrame> {
@@ -148,7 +148,9 @@ export class DeviceResolver extends Resolver {
   /** Unset if a node should answer. */
   private async onDevice(query: object, frame: AnyFrame, fallback: string): Promise<LocalizeResponse | undefined> {
     const request = { ...query, observation: withoutPixels(frame) };
-    return (await this.device.call<LocalizeResponse>("localize", { request, fallback }, frame.pixels)).response;
+    const { response, lack } = await this.device.call<LocalizeResponse>("localize", { request, fallback }, frame.pixels);
+    this.device.noteLack(lack);
+    return response;
   }
 }
 

@@ -13,7 +13,7 @@ import type { AnyFrame } from "./frames.js";
 import { type Hosted, storeExtendedMap } from "./host.js";
 import type { XrPose } from "./poses.js";
 import type { Resolver, ResolverQuery } from "./resolver.js";
-import { type CallOptions, type Init, newRequestId, sleep } from "./transport.js";
+import { type CallOptions, finiteNumbers, type Init, newRequestId, sleep } from "./transport.js";
 
 /**
  * - `follow`: a node finds an anchor in JPEG frames. The device then downloads its map, and follows it.
@@ -21,6 +21,9 @@ import { type CallOptions, type Init, newRequestId, sleep } from "./transport.js
  * - `keypoints`: a node resolves from keypoints, and gives out no map.
  */
 export type DeviceMode = "follow" | "local" | "keypoints";
+
+/** Whether a device holds a map, and why not. `gone` means that the name has no anchor with a map. */
+export type MapState = "held" | "not_downloaded" | "evicted" | "too_old" | "gone";
 
 /** A key-value store of the app's, for one user. A device touches only keys that begin with `anchorhold-`. */
 export interface MapStore {
@@ -70,7 +73,8 @@ interface Status {
   clears: number;
   mayReachNode: boolean;
   damage?: string;
-  held?: { version: number; anchors: Anchor[]; mapped: string[] };
+  lack?: string;
+  held?: { version: number; anchors: Anchor[]; mapped: string[]; states?: Record<string, MapState> };
 }
 
 type Send = <T>(name: string, fields: object, raw?: Uint8Array) => Promise<[T, Uint8Array]>;
@@ -80,6 +84,8 @@ const CHECK_INTERVAL_MS = 10_000;
 const FETCH_WAIT_MS = 5000;
 /** So many maps of a download are put to use as they arrive, and the others at its end. */
 const EARLY_MAPS = 8;
+/** With these codes a node has refused an anchor's fields, so the next attempt may have others. */
+const FIELDS_REFUSED = ["invalid_argument", "already_exists", "permission_denied", "failed_precondition"];
 
 function memoryStore(): MapStore {
   const values = new Map<string, Uint8Array>();
@@ -104,14 +110,19 @@ export class Device {
   readonly mode: DeviceMode;
   /** By id: the anchors with a map, and those that are linked with them. They are there without a network. */
   anchors: ReadonlyMap<string, Anchor> = new Map();
-  /** Why the last check or search has failed. A failed download, lost access or a damaged store stays here until a download succeeds. */
+  /**
+   * Why the last check or search has failed. A failed download, lost access or a damaged store stays here until a download succeeds.
+   * Without a failure, it names a map that is too old or that a resolver lacks.
+   */
   error: Error | undefined;
   /** @internal */
   status: Status = { news: 0, clears: 0, mayReachNode: false };
   /** @internal */
   readonly resolverClass: typeof Resolver = DeviceResolver;
   private mapped = new Set<string>();
+  private states = new Map<string, MapState>();
   private version = 0;
+  private lack: Error | undefined;
   private lastingError: Error | undefined;
   private instance: Promise<ModuleInstance> | undefined;
   /** One download runs at a time, and one sync of the store. */
@@ -140,19 +151,27 @@ export class Device {
     return this.mode === "follow" && this.mapped.size > 0;
   }
 
-  /** Whether it can resolve this anchor by itself. */
+  /** Whether it can resolve this id or alias by itself. */
   hasMap(id: string): boolean {
-    return this.mapped.has(id);
+    return this.mapState(id) === "held";
+  }
+
+  /** Whether it holds the map of an id or alias, and why not. */
+  mapState(id: string): MapState {
+    const name = id.startsWith("alias:") ? id : id.toLowerCase();
+    return this.mapped.has(name) ? "held" : this.states.get(name) ?? "not_downloaded";
   }
 
   /**
    * Fetches the maps that a resolver with this query would search, the nearest first and within `mapBytesMax`, and the anchors that
    * are linked with theirs. Maps that are held are not fetched again, and what has arrived stays if it fails.
-   * If it leaves anchors out, `error` says so.
+   * If it leaves anchors out, evicts maps or does not find a name, `error` says so.
    */
   async download(query: ResolverQuery, options: DownloadOptions = {}): Promise<void> {
-    const { leftOut, truncated } = await this.downloadWithReport(query, options);
+    const { leftOut, truncated, missing: [missing], evicted: [evicted] } = await this.downloadWithReport(query, options);
     if (leftOut.length > 0 || truncated) this.noteError(new Error("the download has left anchors out: downloadWithReport says which"), true);
+    else if (missing) this.noteError(new Error(`the download has found no anchor with a map for ${missing}`), true);
+    else if (evicted) this.noteError(new Error(`the download has evicted maps, such as that of ${evicted}`), true);
   }
 
   /** As `download`, and returns what it has left out. */
@@ -191,9 +210,15 @@ export class Device {
     return { featureMap: featureMap as FeatureMap, summary: summary as MapSummary, requestId: options.requestId || newRequestId() };
   }
 
-  /** Creates `anchor` with a built map. Repeat it with the same arguments until it succeeds: that creates one anchor. */
-  hostMap(built: BuiltMap, anchor: Init<Anchor>, options: CallOptions = {}): Promise<Hosted> {
-    return this.send(built, anchor, this.status.clears, options);
+  /** Creates `built.anchor`, or else `anchor`, with a built map. Repeat it until it succeeds: that creates one anchor. */
+  async hostMap(built: BuiltMap, anchor: Init<Anchor>, options: CallOptions = {}): Promise<Hosted> {
+    const kept = built.anchor ?? (JSON.parse(JSON.stringify(anchor, finiteNumbers)) as Init<Anchor>);
+    // Unlike an assignment, this does not throw if the app has frozen the object.
+    Reflect.set(built, "anchor", kept);
+    return this.send(built, kept, this.status.clears, options).catch((error: unknown) => {
+      if (error instanceof AnchorholdError && FIELDS_REFUSED.includes(error.code)) Reflect.deleteProperty(built, "anchor");
+      throw error;
+    });
   }
 
   /** As `Client.extendMap`. Unless the mode is `follow`, the map is downloaded and extended here. */
@@ -224,7 +249,15 @@ export class Device {
   /** @internal The next download that succeeds clears any error, and the next check one that does not last. */
   noteError(error: unknown, lasts = false): void {
     if (lasts) this.lastingError = error as Error | undefined;
-    this.error = this.lastingError ?? (error as Error | undefined);
+    this.error = this.lastingError ?? (error as Error | undefined) ?? this.lack;
+  }
+
+  /** @internal */
+  noteLack(message: string | undefined): void {
+    if (message === this.lack?.message) return;
+    const failure = this.error === this.lack ? undefined : this.error;
+    this.lack = message ? new Error(message) : undefined;
+    this.error = failure ?? this.lack;
   }
 
   /** @internal If the module ends in a call, the next one starts it again from the store. */
@@ -291,10 +324,12 @@ export class Device {
   }
 
   private async publish(send: Send = this.exchange.bind(this)): Promise<void> {
-    const [{ held, damage, ...status }] = await send<Status>("status", { version: this.version });
+    const [{ held, damage, lack, ...status }] = await send<Status>("status", { version: this.version });
     this.status = status;
     if (damage) this.noteError(new Error(damage), true);
+    this.noteLack(lack);
     if (!held) return;
+    this.states = new Map(Object.entries(held.states ?? {}));
     [this.version, this.anchors, this.mapped] = [held.version, new Map(held.anchors.map((anchor) => [anchor.id, anchor])), new Set(held.mapped)];
     queueMicrotask(() => this.options.onChange?.(this));
   }

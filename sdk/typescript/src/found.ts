@@ -7,6 +7,8 @@ import { type Change, type Resolved, Track } from "./track.js";
 
 /** An untrusted pose with this many inliers shows that the anchor is close. */
 const SIGHTED_INLIERS_MIN = 25;
+/** A first pose with fewer inliers may be several percent off. */
+const STRONG_INLIERS_MIN = 100;
 
 /** An anchor that is placed by a link from or to one that was found. */
 export interface Linked {
@@ -52,6 +54,7 @@ export class Found {
   keep(response: LocalizeResponse, camera: XrPose): Omit<Outcome, "isCut"> {
     const [frame, countBefore, changes] = [++this.frames, this.tracks.size, new Set<Change>()];
     const sightedBefore = this.sighted.size;
+    let isWeak = false;
     for (const anchor of anchorsOf(response)) this.store(anchor);
     for (const { anchor, trackingFromAnchor, trusted, inliers, inlierKeypoints } of response.anchors) {
       if (anchor && !trusted && inliers >= SIGHTED_INLIERS_MIN && !this.tracks.has(anchor.id)) this.sighted.add(anchor.id);
@@ -59,12 +62,13 @@ export class Found {
       const result = { anchor, pose: fromTransform(trackingFromAnchor), inliers: inliers || inlierKeypoints.length };
       const [track, distanceM] = [this.tracks.get(anchor.id), distance(camera.position, result.pose.position)];
       changes.add(track?.add(result, frame, distanceM) ?? "kept");
+      isWeak ||= !track && result.inliers < STRONG_INLIERS_MIN;
       if (!track) this.tracks.set(anchor.id, new Track(result, frame, distanceM));
     }
     const hasJumped = changes.has("jumped");
     for (const track of this.tracks.values()) track.isStale ||= hasJumped && track.frame < frame;
     const [hasAdded, hasSighted] = [this.tracks.size > countBefore, this.sighted.size > sightedBefore];
-    return { hasTrusted: changes.size > 0, hasAdded, hasJumped, hasSighted, hasNewDoubt: changes.has("doubted") };
+    return { hasTrusted: changes.size > 0, hasAdded, hasJumped, hasSighted, hasNewDoubt: changes.has("doubted"), isWeak };
   }
 
   /** The anchors of which the response does not tell whether they still exist. */

@@ -4,7 +4,7 @@ export type * from "./api.gen.js";
 export { fromBase64, toBase64 } from "./base64.js";
 export { Capture, type CaptureHint, type CaptureOptions } from "./capture.js";
 export { Client, type WriteOptions } from "./client.js";
-export { Device, type DeviceMode, type DeviceOptions, type Downloaded, type DownloadOptions, type MapStore } from "./device.js";
+export { Device, type DeviceMode, type DeviceOptions, type Downloaded, type DownloadOptions, type MapState, type MapStore } from "./device.js";
 export type { BuildOptions, BuiltMap } from "./device-host.js";
 export type { DeviceModule, ModuleInstance } from "./device-module.js";
 export { AnchorholdError } from "./error.js";

@@ -16,7 +16,7 @@ import type { CallOptions, Init } from "./transport.js";
 export type ResolverQuery = Omit<Init<LocalizeRequest>, "observation">;
 
 export interface ResolverOptions {
-  /** The time after which a view that added no anchor is first searched again. By default 2,000. With 0 it never backs off. */
+  /** The time after which a view that added no anchor is first searched again. By default 2,000. With 0 it never backs off, and `add` always waits for the node. */
   searchIntervalMs?: number | undefined;
   /** The time after which the anchors that were found are refreshed. By default 10,000. */
   restIntervalMs?: number | undefined;

@@ -24,6 +24,9 @@ const REPLAY_FRAMES_MAX = 32;
 /** The speed is measured over about this time. */
 const REPLAY_WINDOW_S = 0.1;
 const REFRESH_M = 2;
+/** After a weak first pose, anchors are refreshed at this interval for this long. */
+const SETTLING_INTERVAL_S = 0.999;
+const SETTLING_S = 5.5;
 /** The least pause between other frames grows from 0 to its maximum between these times after progress. */
 const PAUSE_FROM_S = 1;
 const EAGER_S = 9;
@@ -82,6 +85,8 @@ export interface Outcome {
   hasNewDoubt: boolean;
   /** The node has left candidates out. */
   isCut: boolean;
+  /** The first pose of an anchor has few inliers. */
+  isWeak: boolean;
 }
 
 export class Schedule {
@@ -89,6 +94,8 @@ export class Schedule {
   private lastTime = 0;
   /** When a frame last added or moved an anchor, or the app asked for one. */
   private progressTime = 0;
+  /** When a frame last gave a weak first pose. */
+  private weakTime = -Infinity;
   private lastSearch: Plan | undefined;
   private lastRefresh: Plan | undefined;
   /** The poses of the searches since then. */
@@ -139,7 +146,8 @@ export class Schedule {
     const movingPauseS = this.freeFrames > 0 ? 0 : MOVING_PAUSE_S;
     const pauseS = isMoving ? movingPauseS : (PAUSE_S_MAX * (quietS - PAUSE_FROM_S)) / (EAGER_S - PAUSE_FROM_S);
     if (waitedS < Math.min(pauseS, PAUSE_S_MAX, this.searchIntervalS, this.restIntervalS)) return undefined;
-    const isRefresh = time - lastRefresh.time >= this.restIntervalS || !isNear(lastRefresh.pose, pose, REFRESH_M, Infinity);
+    const isSettling = time - this.weakTime < SETTLING_S && time - Math.max(lastRefresh.time, this.weakTime) >= SETTLING_INTERVAL_S;
+    const isRefresh = isSettling || time - lastRefresh.time >= this.restIntervalS || !isNear(lastRefresh.pose, pose, REFRESH_M, Infinity);
     const isSearch = isMoving || (isRefresh && !needs.hasAnchors) || this.isSearchDue(time, pose, needs);
     const credit = isSearch ? this.searchCredit(isMoving, quietS < EAGER_S) : CREDIT;
     return isSearch || isRefresh ? plan(isSearch, isRefresh, credit) : undefined;
@@ -164,6 +172,7 @@ export class Schedule {
     }
     [this.lastTime, this.answered, this.hasAdded] = [plan.time, plan.asked, outcome.hasAdded];
     this.confirmationsLeft = outcome.hasNewDoubt ? CONFIRMATIONS : Math.max(this.confirmationsLeft - 1, 0);
+    if (outcome.isWeak) this.weakTime = plan.time;
     if (plan.isRefresh) this.lastRefresh = plan;
     // An anchor that was found before has kept the others from a large frame.
     const isMasked = plan.isRefresh && outcome.hasTrusted && !outcome.hasAdded;

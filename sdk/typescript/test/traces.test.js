@@ -31,6 +31,7 @@ test("the schedule follows its trace", () => {
     const needs = { hasAnchors: has("anchors"), hasCandidates: has("candidates"), hasDoubts: has("doubts") };
     const outcome = {
       hasTrusted: has("trusted"), hasAdded: has("added"), hasJumped: has("jumped"), hasSighted: has("sighted"), hasNewDoubt: has("doubted"), isCut: has("cut"),
+      isWeak: has("weak"),
     };
     const sent = [];
     for (let index = 0; index < number("frames"); index++) {

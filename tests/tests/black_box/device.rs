@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_client::{
-    Axes, BuiltMap, Client, Device, DeviceConfig, DeviceMode, FolderStore, Reason, Resolver, link,
-    session_file, v1,
+    Axes, BuiltMap, Client, Device, DeviceConfig, DeviceMode, FolderStore, MapState, Reason,
+    Resolver, link, session_file, v1,
 };
 use anchorhold_mapping::synthetic::{Wall, camera, orbit};
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire};
@@ -156,10 +156,13 @@ async fn a_kept_map_is_hosted_once_and_a_block_empties_the_store_and_the_resolve
     let token = v1::CreateTokenRequest { subject: subject.clone(), role, ..Default::default() };
     let client = connect_with(&cluster, owner.create_token(token).await.unwrap().token).await;
     let device = open(&client, DeviceMode::Local, folder.path()).await;
-    let built = device.build_map(arc(), Axes::OpenCv, Default::default()).await.unwrap();
+    let mut built = device.build_map(arc(), Axes::OpenCv, Default::default()).await.unwrap();
     let id = device.host_map(&built, place()).await.unwrap().anchor.id;
     let kept = BuiltMap::from_bytes(&built.to_bytes()).unwrap();
     assert_eq!(device.host_map(&kept, place()).await.unwrap().anchor.id, id);
+    built.anchor = Some(place());
+    let moved = v1::Anchor { pose: Some(v1::Pose::on_earth(1.0, 2.0, 0.0)), ..place() };
+    assert_eq!(device.host_map(&built, moved).await.unwrap().anchor.id, id);
     let mut resolver = Resolver::new(&client, query(&id), Axes::OpenCv).with_device(&device);
     assert_eq!(see(&mut resolver, 0, 0.0).await, (Some(0.0), false));
 
@@ -167,6 +170,9 @@ async fn a_kept_map_is_hosted_once_and_a_block_empties_the_store_and_the_resolve
     let small = Device::open(&client, small).await.unwrap();
     small.download(query(&id)).await.unwrap();
     assert!(small.error().unwrap().message().contains("left anchors out"));
+    assert_eq!(small.map_state(&id), MapState::Evicted);
+    small.download(query("alias:mistyped")).await.unwrap();
+    assert!(small.error().unwrap().message().contains("alias:mistyped"));
     assert_eq!(small.download_with_report(query(&id)).await.unwrap().left_out, [id]);
 
     owner.block_subject(v1::BlockSubjectRequest { subject, ..Default::default() }).await.unwrap();

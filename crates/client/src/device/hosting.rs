@@ -30,6 +30,10 @@ pub struct BuiltMap {
     /// Makes all attempts to send it create one anchor.
     #[prost(string, tag = "3")]
     pub request_id: String,
+    /// If set, every attempt creates this anchor in place of the given one. Set it before the map is kept:
+    /// an attempt with another position would create a second anchor.
+    #[prost(message, optional, tag = "4")]
+    pub anchor: Option<v1::Anchor>,
 }
 
 impl BuiltMap {
@@ -80,6 +84,7 @@ impl Device {
             feature_map: built.feature_map.unwrap_or_default(),
             summary: built.summary.unwrap_or_default(),
             request_id: self.0.client.transport().new_request_id(),
+            anchor: None,
         })
     }
 
@@ -102,14 +107,14 @@ impl Device {
         anchor: v1::Anchor,
         clears: u64,
     ) -> Result<Hosted, ClientError> {
-        let BuiltMap { feature_map: map, mut summary, request_id } = built;
+        let BuiltMap { feature_map: map, mut summary, request_id, anchor: kept } = built;
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "0 to 180 degrees"
         )]
         let view_arc_deg = summary.view_arc_deg.round() as u32;
-        let (anchor, feature_map) = (Some(anchor), Some(map.clone()));
+        let (anchor, feature_map) = (kept.or(Some(anchor)), Some(map.clone()));
         let request = v1::HostAnchorRequest {
             anchor,
             feature_map,

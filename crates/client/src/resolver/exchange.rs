@@ -164,18 +164,20 @@ impl InFlight {
     }
 
     /// Waits for the device as long as it takes, and for nodes until `deadline`. If that is not set, it becomes
-    /// `limit` after the first call to a node.
+    /// `limit` after the first call to a node. Without a limit it waits for nodes too as long as they take.
     pub(super) async fn wait(
         &mut self,
-        limit: Duration,
+        limit: Option<Duration>,
         deadline: &mut Option<Instant>,
     ) -> Result<Option<Finished>, ClientError> {
         let joined = tokio::select! {
             biased;
             () = self.asks_node.notified() => {
                 self.has_asked_node = true;
-                let deadline = *deadline.get_or_insert(Instant::now() + limit);
-                timeout_at(deadline, &mut self.task).await.ok()
+                match limit.map(|limit| *deadline.get_or_insert(Instant::now() + limit)) {
+                    Some(deadline) => timeout_at(deadline, &mut self.task).await.ok(),
+                    None => Some((&mut self.task).await),
+                }
             }
             joined = &mut self.task => Some(joined),
         };

@@ -11,6 +11,8 @@ use crate::v1;
 
 /// An untrusted pose with this many inliers shows that the anchor is close.
 const SIGHTED_INLIERS_MIN: u32 = 25;
+/// A first pose with fewer inliers may be several percent off.
+const STRONG_INLIERS_MIN: u32 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Found {
@@ -44,6 +46,7 @@ impl Found {
                 let track = Track::new(result.clone(), self.frames, distance_m);
                 self.tracks.insert(anchor.id.clone(), track);
                 outcome.has_added = true;
+                outcome.is_weak |= result.inliers < STRONG_INLIERS_MIN;
             }
         }
         let good = response.anchors.iter().filter(|it| SIGHTED_INLIERS_MIN <= it.inliers);

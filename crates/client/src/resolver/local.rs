@@ -95,6 +95,7 @@ impl Resolver {
     /// Takes in the results of the task, unless a node takes too long.
     pub(super) async fn wait(&mut self) -> Result<(), ClientError> {
         let limit = if self.followed_ids().is_empty() { HOLDING_WAIT } else { FOLLOWING_WAIT };
+        let limit = (!self.schedule.searches_every_frame()).then_some(limit);
         let mut deadline = None;
         while let Some(mut in_flight) = self.session.in_flight.take() {
             let Some(finished) = in_flight.wait(limit, &mut deadline).await? else {

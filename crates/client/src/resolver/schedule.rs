@@ -27,6 +27,9 @@ const REPLAY_FRAMES_MAX: u32 = 32;
 /// The speed is measured over about this time.
 const REPLAY_WINDOW_S: f64 = 0.1;
 const REFRESH_M: f64 = 2.0;
+/// After a weak first pose, anchors are refreshed at this interval for this long.
+const SETTLING_INTERVAL_S: f64 = 0.999;
+const SETTLING_S: f64 = 5.5;
 /// The least pause between other frames grows from 0 to its maximum between these times after progress.
 const PAUSE_FROM_S: f64 = 1.0;
 const EAGER_S: f64 = 9.0;
@@ -86,6 +89,8 @@ pub(super) struct Outcome {
     pub(super) has_new_doubt: bool,
     /// The node has left candidates out.
     pub(super) is_cut: bool,
+    /// The first pose of an anchor has few inliers.
+    pub(super) is_weak: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -96,6 +101,8 @@ pub(super) struct Schedule {
     last_time: f64,
     /// When a frame last added or moved an anchor, or the app asked for one.
     progress_time: f64,
+    /// When a frame last gave a weak first pose.
+    weak_time: f64,
     last_search: Option<Plan>,
     last_refresh: Option<Plan>,
     /// The poses of the searches since then.
@@ -122,6 +129,7 @@ impl Schedule {
             is_by_ids,
             last_time: 0.0,
             progress_time: 0.0,
+            weak_time: f64::NEG_INFINITY,
             last_search: None,
             last_refresh: None,
             views: VecDeque::new(),
@@ -143,6 +151,11 @@ impl Schedule {
 
     pub(super) fn set_intervals(&mut self, search_interval_s: f64, rest_interval_s: f64) {
         (self.search_interval_s, self.rest_interval_s) = (search_interval_s, rest_interval_s);
+    }
+
+    /// Whether the search interval is 0, as in a loop over a recording.
+    pub(super) fn searches_every_frame(&self) -> bool {
+        self.search_interval_s == 0.0
     }
 
     /// Whether the last frame added an anchor.
@@ -200,6 +213,8 @@ impl Schedule {
             return None;
         }
         let is_refresh = self.rest_interval_s <= time - last_refresh.time
+            || time - self.weak_time < SETTLING_S
+                && SETTLING_INTERVAL_S <= time - last_refresh.time.max(self.weak_time)
             || !is_near(&last_refresh.pose, &pose, REFRESH_M, f64::INFINITY);
         let is_search =
             is_moving || is_refresh && !needs.has_anchors || self.is_search_due(time, &pose, needs);
@@ -276,6 +291,9 @@ impl Schedule {
         } else {
             self.confirmations_left.saturating_sub(1)
         };
+        if outcome.is_weak {
+            self.weak_time = plan.time;
+        }
         if plan.is_refresh {
             self.last_refresh = Some(plan);
         }

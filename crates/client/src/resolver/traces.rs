@@ -77,6 +77,7 @@ fn schedule_follows_its_trace() {
             has_sighted: step.has("sighted"),
             has_new_doubt: step.has("doubted"),
             is_cut: step.has("cut"),
+            is_weak: step.has("weak"),
         };
         let mut sent = Vec::new();
         for index in 0..step.count("frames") {

@@ -24,8 +24,8 @@ class BackgroundFrame:
         run = copy_context().run
         threading.Thread(target=run, args=[self._run], name="anchorhold-frame", daemon=True).start()
 
-    def wait(self, node_s: float) -> None:
-        """Waits for the device as long as it takes, and for nodes so many seconds."""
+    def wait(self, node_s: float | None) -> None:
+        """Waits for the device as long as it takes, and for nodes so many seconds if given."""
         self.has_left_device.wait()
         self.is_done.wait(node_s)
         if self._error:

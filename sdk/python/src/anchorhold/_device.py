@@ -21,7 +21,13 @@ from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 from anchorhold import _check, _hosting, _library, _localization, _wire
 from anchorhold._background import note_node_call
 from anchorhold._client import Client, RequestId, _written
-from anchorhold._errors import AnchorholdError, PermissionDenied, ResourceExhausted
+from anchorhold._errors import (
+    AnchorholdError,
+    FailedPrecondition,
+    NotFound,
+    PermissionDenied,
+    ResourceExhausted,
+)
 from anchorhold._hosting import Axes, Frame, Hosted, MapSummary
 from anchorhold._library import Header, Instance
 from anchorhold._localization import Array, Localization, Transform
@@ -39,6 +45,7 @@ from anchorhold.v1 import anchor_pb2, anchor_service_pb2, locate_service_pb2
 from anchorhold.v1 import localization_service_pb2 as pb
 
 DeviceMode: TypeAlias = Literal["follow", "local", "keypoints"]
+MapState: TypeAlias = Literal["held", "not_downloaded", "evicted", "too_old", "gone"]
 Fallback: TypeAlias = Literal["never", "if_maps_lack", "always"]
 Progress: TypeAlias = Callable[[float], object] | None
 
@@ -47,6 +54,8 @@ _CHECK_INTERVAL_S = 10
 _FETCH_WAIT_S = 5
 # So many maps of a download are put to use as they arrive, and the others at its end.
 _EARLY_MAPS = 8
+# With these codes a node has refused an anchor's fields, so the next attempt may have others.
+_FIELDS_REFUSED = {"INVALID_ARGUMENT", "ALREADY_EXISTS", "PERMISSION_DENIED", "FAILED_PRECONDITION"}
 _SERVICES = {"AnchorService": anchor_service_pb2, "LocateService": locate_service_pb2}
 _log = logging.getLogger("anchorhold")
 
@@ -78,6 +87,8 @@ class BuiltMap:
             fields = json.loads(text)
             self._request_id = _check.request_id(fields["requestId"])
             self._built = ParseDict(fields, pb.BuildMapResponse(), True)
+            kept = fields.get("anchor")
+            self._anchor = ParseDict(kept, anchor_pb2.Anchor(), True) if kept else None
         except (KeyError, TypeError, ValueError, ParseError) as error:
             raise ValueError("the text is not that of BuiltMap.to_json") from error
 
@@ -86,9 +97,18 @@ class BuiltMap:
         """How good the map is. Show its `warnings` to the user."""
         return _hosting.read_summary(self._built.summary)
 
+    def set_anchor(self, pose: Pose, **fields: Any) -> None:
+        """Fixes the anchor that `Device.host_map` creates. Call it before the map is kept."""
+        self._anchor = _anchor_to_host(NewAnchor(pose, **fields))
+
     def to_json(self) -> str:
-        """The map, and the request id that makes all attempts to send it create one anchor."""
-        return json.dumps({**MessageToDict(self._built), "requestId": self._request_id})
+        """The map, with the request id and the anchor that make all attempts to send it equal."""
+        kept = {"anchor": MessageToDict(self._anchor)} if self._anchor else {}
+        return json.dumps({**MessageToDict(self._built), "requestId": self._request_id, **kept})
+
+
+def _anchor_to_host(new: NewAnchor) -> anchor_pb2.Anchor:
+    return _hosting.host_request(pb.BuildMapRequest(), new, "").anchor
 
 
 class Device:
@@ -110,7 +130,8 @@ class Device:
     Attributes:
         anchors: By id: those with a map, and those that are linked with them.
         error: Why the last check or search has failed. A failed download, lost access or a damaged
-            store stays here until a download succeeds.
+            store stays here until a download succeeds. Without a failure, it names a map that is
+            too old or that a resolver lacks.
     """
 
     def __init__(
@@ -127,10 +148,14 @@ class Device:
         self.mode, self._client = mode, _check.instance("client", client, Client)
         self.anchors: Mapping[str, Anchor] = {}
         self.error: Exception | None = None
+        self._error_lock = threading.Lock()
         self._store, self._library = {} if store is None else store, _library.load(library)
         self._instance = Instance(self._library)
         self._mapped: frozenset[str] = frozenset()
+        self._states: Mapping[str, MapState] = {}
         self._lasting_error: Exception | None = None
+        self._last_error: Exception | None = None
+        self._lack: AnchorholdError | None = None
         # As the library's `status` has them.
         self._version = self._news = self._clears = 0
         self._may_reach_node = False
@@ -164,7 +189,13 @@ class Device:
 
     def has_map(self, anchor: AnchorRef) -> bool:
         """Whether it can resolve this anchor by itself."""
-        return _wire.anchor_id(anchor) in self._mapped
+        return self.map_state(anchor) == "held"
+
+    def map_state(self, anchor: AnchorRef) -> MapState:
+        """Whether it holds the map of an anchor, an id or an alias, and why not."""
+        name = _wire.anchor_id(anchor)
+        name = name if name.startswith("alias:") else name.lower()
+        return "held" if name in self._mapped else self._states.get(name, "not_downloaded")
 
     def download(
         self,
@@ -183,7 +214,7 @@ class Device:
 
         The nearest come first. Maps that are held are not fetched again, and what has arrived
         stays if it fails. `on_progress` gets the share of the maps that have arrived. If it leaves
-        anchors out, `error` says so.
+        anchors out, evicts maps or does not find a name, `error` says so.
         """
         report = self.download_with_report(
             near=near,
@@ -198,6 +229,12 @@ class Device:
         )
         if report.left_out or report.truncated:
             message = "the download has left anchors out: download_with_report says which"
+            self._note_error(ResourceExhausted(message, code="RESOURCE_EXHAUSTED"), lasts=True)
+        elif report.missing:
+            message = f"the download has found no anchor with a map for {report.missing[0]}"
+            self._note_error(NotFound(message, code="NOT_FOUND"), lasts=True)
+        elif report.evicted:
+            message = f"the download has evicted maps, such as that of {report.evicted[0]}"
             self._note_error(ResourceExhausted(message, code="RESOURCE_EXHAUSTED"), lasts=True)
 
     def download_with_report(
@@ -256,7 +293,7 @@ class Device:
             built = self.build_map(
                 *given, axes=axes, request_id=request_id, on_progress=on_progress
             )
-            return self._send(built, new, clears)
+            return self._send(built, _anchor_to_host(new), clears)
         hosted = self._client.host(*given, pose, axes=axes, request_id=request_id, **fields)
         query = pb.LocalizeRequest(anchors={"ids": [hosted.anchor.id]})
         fetching = threading.Thread(target=self._fetch, args=[query, clears], daemon=True)
@@ -281,10 +318,18 @@ class Device:
     def host_map(self, built: BuiltMap, pose: Pose, **fields: Any) -> Hosted:
         """Creates an anchor with a built map. Other arguments are those of `Client.host`.
 
-        Repeat it with the same arguments until it succeeds: that creates one anchor.
+        Repeat it until it succeeds: that creates one anchor. `built` keeps the anchor of
+        `set_anchor` or of the first attempt, which is sent in place of the given one until a node
+        refuses it.
         """
         built = _check.instance("built", built, BuiltMap)
-        return self._send(built, NewAnchor(pose, **fields), self._clears)
+        built._anchor = built._anchor or _anchor_to_host(NewAnchor(pose, **fields))
+        try:
+            return self._send(built, built._anchor, self._clears)
+        except AnchorholdError as error:
+            if error.code in _FIELDS_REFUSED:
+                built._anchor = None
+            raise
 
     def extend_map(
         self,
@@ -308,9 +353,8 @@ class Device:
         self._hold(changed, built, clears, is_own=False)
         return Hosted(_written(changed), _hosting.read_summary(built.summary))
 
-    def _send(self, built: BuiltMap, new: NewAnchor, clears: int) -> Hosted:
-        request = _hosting.host_request(pb.BuildMapRequest(), new, built._request_id)
-        request.ClearField("tracking_from_anchor")
+    def _send(self, built: BuiltMap, anchor: anchor_pb2.Anchor, clears: int) -> Hosted:
+        request = pb.HostAnchorRequest(anchor=anchor, request_id=built._request_id)
         request.feature_map.CopyFrom(built._built.feature_map)
         request.view_arc_deg = round(built.summary.view_arc_deg)
         method = "LocalizationService/HostAnchor"
@@ -360,9 +404,16 @@ class Device:
 
     def _note_error(self, error: Exception | None, lasts: bool = False) -> None:
         """A download that succeeds clears any error, and a check one that does not last."""
-        if lasts:
-            self._lasting_error = error
-        self.error = self._lasting_error or error
+        with self._error_lock:
+            if lasts:
+                self._lasting_error = error
+            self._last_error, self.error = error, self._lasting_error or error or self._lack
+
+    def _note_lack(self, lack: str | None) -> None:
+        with self._error_lock:
+            if lack != (self._lack.message if self._lack else None):
+                self._lack = FailedPrecondition(lack, code="FAILED_PRECONDITION") if lack else None
+                self.error = self._lasting_error or self._last_error or self._lack
 
     def _localize(self, request: pb.LocalizeRequest, fallback: Fallback) -> Localization:
         if self.mode == "keypoints":
@@ -372,6 +423,7 @@ class Device:
         clears = self._clears
         fallback = fallback if self._may_reach_node else "never"
         own = self._instance.call("localize", request=MessageToDict(request), fallback=fallback)
+        self._note_lack(own.get("lack"))
         if fallback == "never" or "response" in own:
             response = ParseDict(own["response"], pb.LocalizeResponse(), True)
             return _localization.read_response(response)
@@ -466,6 +518,8 @@ class Device:
             anchors = (ParseDict(it, anchor_pb2.Anchor(), True) for it in held["anchors"])
             self.anchors = {it.id: _wire.read_anchor(it) for it in anchors}
             self._version, self._mapped = held["version"], frozenset(held["mapped"])
+            self._states = held.get("states", {})
+        self._note_lack(status.get("lack"))
         self._may_reach_node = status["mayReachNode"]
         self._news, self._clears = status["news"], status["clears"]
         if "damage" in status:

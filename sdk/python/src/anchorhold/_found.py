@@ -16,6 +16,8 @@ from anchorhold._types import Anchor, LocalPose
 
 # An untrusted pose with this many inliers shows that the anchor is close.
 _SIGHTED_INLIERS_MIN = 25
+# A first pose with fewer inliers may be several percent off.
+_STRONG_INLIERS_MIN = 100
 
 
 class Found:
@@ -74,12 +76,14 @@ class Found:
             self._frames += 1
             self._latest.update(_anchors_of(result))
             trusted, count, changes = [it for it in result.anchors if it.trusted], len(self), set()
+            is_weak = False
             for found in trusted:
                 seen = found, self._frames, math.dist(camera.position, _track.pose(found).position)
                 if track := self._tracks.get(found.anchor.id):
                     changes.add(track.add(*seen))
                 else:
                     self._tracks[found.anchor.id] = Track(*seen)
+                    is_weak |= found.inliers < _STRONG_INLIERS_MIN
             for track in self._tracks.values():
                 track.is_stale |= "jumped" in changes and track.frame < self._frames
             good = {it.anchor.id for it in result.anchors if it.inliers >= _SIGHTED_INLIERS_MIN}
@@ -91,6 +95,7 @@ class Found:
                 has_jumped="jumped" in changes,
                 has_sighted=bool(sighted),
                 has_new_doubt="doubted" in changes,
+                is_weak=is_weak,
             )
 
     def ids_missing_from(self, result: Localization) -> list[str]:

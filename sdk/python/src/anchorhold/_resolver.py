@@ -118,7 +118,7 @@ class Resolver:
 
     Args:
         search_interval_s: The time after which a view that added no anchor is first searched
-            again. With 0 it never backs off.
+            again. With 0 it never backs off, and `add` always waits for the node.
         rest_interval_s: The time after which the anchors that were found are refreshed.
         include_linked: Whether to fill `linked`, if the cluster has links.
         place_by_space: Lets `pose_of` place any anchor of a local space by its pose. The resolved
@@ -189,7 +189,7 @@ class Resolver:
             if device and device._can_replace_node:
                 wait_s = _FOLLOWING_WAIT_S if self._followed_ids(state) else _HOLDING_WAIT_S
                 state.background = BackgroundFrame(send, device._note_error)
-                state.background.wait(wait_s)
+                state.background.wait(wait_s if self._search_interval_s else None)
             else:
                 send()
         elif prior := self._due_prior(state):

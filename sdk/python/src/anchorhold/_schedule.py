@@ -27,6 +27,9 @@ _REPLAY_FRAMES_MAX = 32
 # The speed is measured over about this time.
 _REPLAY_WINDOW_S = 0.1
 _REFRESH_M = 2
+# After a weak first pose, anchors are refreshed at this interval for this long.
+_SETTLING_INTERVAL_S = 0.999
+_SETTLING_S = 5.5
 # The least pause of other frames grows from 0 to its maximum between these times after progress.
 _PAUSE_FROM_S = 1
 _EAGER_S = 9
@@ -90,6 +93,8 @@ class Outcome(NamedTuple):
     has_new_doubt: bool
     # The node has left candidates out.
     is_cut: bool = False
+    # The first pose of an anchor has few inliers.
+    is_weak: bool = False
 
 
 class Schedule:
@@ -99,6 +104,8 @@ class Schedule:
         self._last_time = 0.0
         # When a frame last added or moved an anchor, or the app asked for one.
         self._progress_time = 0.0
+        # When a frame last gave a weak first pose.
+        self._weak_time = -math.inf
         self._last_search: Plan | None = None
         self._last_refresh: Plan | None = None
         # The poses of the searches since then.
@@ -156,6 +163,8 @@ class Schedule:
         if waited_s < min(pause_s, _PAUSE_S_MAX, self._search_interval_s, self._rest_interval_s):
             return None
         is_old = time - last_refresh.time >= self._rest_interval_s
+        if time - self._weak_time < _SETTLING_S:
+            is_old |= time - max(last_refresh.time, self._weak_time) >= _SETTLING_INTERVAL_S
         is_refresh = is_old or not is_near(last_refresh.pose, pose, _REFRESH_M, math.inf)
         is_due = is_moving or self._is_search_due(time, pose, needs)
         is_search = is_due or (is_refresh and not needs.has_anchors)
@@ -217,6 +226,8 @@ class Schedule:
         self._last_time, self._answered, self.has_added = plan.time, plan.asked, outcome.has_added
         left = max(self._confirmations_left - 1, 0)
         self._confirmations_left = _CONFIRMATIONS if outcome.has_new_doubt else left
+        if outcome.is_weak:
+            self._weak_time = plan.time
         if plan.is_refresh:
             self._last_refresh = plan
         # An anchor that was found before has kept the others from a large frame.
