@@ -86,6 +86,18 @@ class Examples(unittest.TestCase):
         self.run_in("example", "dotnet", "build", "-o", "out")
         self.check("csharp", self.run_in(".", "dotnet", "example/out/Driver.dll"))
 
+    def test_the_page_for_users_of_azure_spatial_anchors(self):
+        harness.write_captures()
+        shutil.copytree(PROJECTS / "dotnet", PROJECTS / "azure", dirs_exist_ok=True)
+        code = "".join(blocks("docs/apps/azure-spatial-anchors.md", "csharp"))
+        (PROJECTS / "azure/Program.cs").write_text(code)
+        self.run_in("azure", "dotnet", "build", "-o", "out")
+        _, drawn, *rest = self.run_in(".", "dotnet", "azure/out/Driver.dll").splitlines()
+        self.check_drawn("csharp", drawn)
+        self.assertEqual(
+            rest, ["near the device: pump", "near the anchor: valve", "old pump expires in 7 days"]
+        )
+
     def test_the_curl_lines_print_what_the_manual_shows(self):
         script, shown = "set -eo pipefail\n", []
         for line in "".join(blocks("docs/apps/json.md", "console")).splitlines():
