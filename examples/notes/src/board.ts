@@ -34,11 +34,19 @@ export interface BoardListener {
 /** Keeps this app's anchors apart from the account's others. */
 const TAG = "notes";
 const RANGE_M = 100;
+/** A resolve by position allows for this much of a place's own error. */
+const ACCURACY_M_MAX = 50;
 /** How long a delete waits for the network. */
 const DELETE_TIMEOUT_MS = 300_000;
 
 export function isPlace(anchor: Anchor): boolean {
   return anchor.featureMap !== undefined;
+}
+
+/** Empty if the fix is good enough for a new place. */
+export function fixWarning({ accuracyM }: Position): string {
+  if (accuracyM <= ACCURACY_M_MAX) return "";
+  return `Your position may be ${Math.round(accuracyM)} m off, so others may not find a place that you add. Allow the precise location, and start the camera once it is better.`;
 }
 
 function upright(position: Vector3): XrPose {
@@ -168,6 +176,7 @@ export class Board {
   }
 
   startScan(at: Vector3): void {
+    this.listener.onMessage(fixWarning(this.here));
     this.nextCapture.place(upright(at));
     this.scan = { at, capture: this.nextCapture };
     this.nextCapture = new Capture();

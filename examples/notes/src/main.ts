@@ -1,6 +1,6 @@
 // The start screen: signs the user in, and runs the overlay on the phone's camera or on a recording.
 
-import type { Board, Position } from "./board.js";
+import { type Board, fixWarning, type Position } from "./board.js";
 import { openDevice } from "./device.js";
 import { byId, inputById, setText } from "./dom.js";
 import { messageOf } from "./errors.js";
@@ -56,6 +56,7 @@ if (await hasWebXr()) {
   byId("camera").hidden = false;
   navigator.geolocation.watchPosition(({ coords }) => {
     gps = { latitudeDeg: coords.latitude, longitudeDeg: coords.longitude, accuracyM: coords.accuracy };
+    setText("fix", fixWarning(gps));
     setText("camera", "Start the camera");
     byId("camera").removeAttribute("disabled");
   }, (error) => {

@@ -465,6 +465,16 @@ async function askTheBackend(app: App): Promise<void> {
   await assert.rejects(client.deleteAnchor(place.id), { code: "permission_denied" });
 }
 
+async function waitForABetterFix(app: App): Promise<void> {
+  const page = await openPage(app, "phone", "dora");
+  const warning = page.getByText("Your position may be 600 m off");
+  await page.context().setGeolocation({ ...GPS, accuracy: 600 });
+  await warning.waitFor();
+  await page.context().setGeolocation(GPS);
+  await warning.waitFor({ state: "hidden" });
+  await page.close();
+}
+
 await test("the notes app", { timeout: 900_000 }, async (context) => {
   const app = await startApp(context);
   const [alice, bob] = [await openPage(app, "phone", "alice"), await openPage(app, "phone", "bob")];
@@ -479,6 +489,7 @@ await test("the notes app", { timeout: 900_000 }, async (context) => {
     ["notes come back after a reset and in a new session, and go when deleted", () => resetAndDelete(alice, bob)],
     ...(MODULE ? deviceSteps(app, bob) : []),
     ["the package says why its module does not load, and asks for persistent storage", () => usePackage(app)],
+    ["the user is told while the fix is too coarse", () => waitForABetterFix(app)],
     ["without WebXR, the recordings share notes", () => playRecordings(app)],
     ["the backend refuses bad requests, and its tokens change only their own anchors", () => askTheBackend(app)],
   ];
