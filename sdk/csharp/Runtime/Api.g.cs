@@ -1404,6 +1404,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("includeExisting")] public bool IncludeExisting { get; set; }
         /// <summary>Continues after the response that had this token. `space`, `region` and `filter` must be the same as in that stream. Empty starts at the present.</summary>
         [Preserve, JsonProperty("resumeToken")] public string ResumeToken { get; set; } = "";
+        /// <summary>Whether responses with events may leave out `resume_token`, which grows with the shards watched. Progress marks have one, and so has a busy stream about every 5 s. Resuming repeats the events that came after the last token.</summary>
+        [Preserve, JsonProperty("sparseResumeTokens")] public bool SparseResumeTokens { get; set; }
     }
 
     /// <summary>One response of Watch, at most 4 MiB. Without events it is a progress mark, sent after 5 s of silence.</summary>
@@ -1411,7 +1413,7 @@ namespace Anchorhold.Api
     {
         /// <summary>What happened. Events of one anchor are in order; events of different anchors need not be.</summary>
         [Preserve, JsonProperty("events")] public List<WatchEvent> Events { get; set; } = new();
-        /// <summary>Continues after these events. Always set. Store it together with their effect.</summary>
+        /// <summary>Continues after these events. Store it together with their effect. Always set, unless the request has `sparse_resume_tokens`.</summary>
         [Preserve, JsonProperty("resumeToken")] public string ResumeToken { get; set; } = "";
         /// <summary>Whether EXISTING events may follow in later responses.</summary>
         [Preserve, JsonProperty("existingPending")] public bool ExistingPending { get; set; }
@@ -1640,7 +1642,7 @@ namespace Anchorhold
         public const string DiskFull = "DISK_FULL";
         /// <summary>The request's time was over before anything was proposed. Nothing was written. If it recurs, give it a longer deadline.</summary>
         public const string DeadlineExceeded = "DEADLINE_EXCEEDED";
-        /// <summary>A replica's rows are not what it has applied. `anchorhold debug state verify` says what to do.</summary>
+        /// <summary>A replica's rows are not what it has applied. `anchorhold debug state verify` says what to do. Or no replica has an intact copy of the feature map: restore it from a backup, or upload it again.</summary>
         public const string ReplicaDamaged = "REPLICA_DAMAGED";
         /// <summary>A bug, or nodes of versions that do not fit. A write may have been done: read before you decide again. The node's log says more; report it.</summary>
         public const string Internal = "INTERNAL";

@@ -1255,13 +1255,15 @@ export interface WatchRequest {
   includeExisting: boolean;
   /** Continues after the response that had this token. `space`, `region` and `filter` must be the same as in that stream. Empty starts at the present. */
   resumeToken: string;
+  /** Whether responses with events may leave out `resume_token`, which grows with the shards watched. Progress marks have one, and so has a busy stream about every 5 s. Resuming repeats the events that came after the last token. */
+  sparseResumeTokens?: boolean;
 }
 
 /** One response of Watch, at most 4 MiB. Without events it is a progress mark, sent after 5 s of silence. */
 export interface WatchResponse {
   /** What happened. Events of one anchor are in order; events of different anchors need not be. */
   events: WatchEvent[];
-  /** Continues after these events. Always set. Store it together with their effect. */
+  /** Continues after these events. Store it together with their effect. Always set, unless the request has `sparse_resume_tokens`. */
   resumeToken: string;
   /** Whether EXISTING events may follow in later responses. */
   existingPending: boolean;
