@@ -32,6 +32,13 @@ impl Replica {
         Replay { applied: self.applied.borrow().end.saturating_sub(start).min(entries), entries }
     }
 
+    /// Whether it has applied or truncated every entry that was in its log when it was opened.
+    pub fn has_replayed(&self) -> bool {
+        let last = self.seams.log.group(self.group).and_then(|log| log.last);
+        self.unapplied_at_open.end.min(last.map_or(0, |at| at.index + 1))
+            <= self.applied.borrow().end
+    }
+
     /// The applied index and its voters, read atomically. `None` before anything is applied.
     pub fn applied_membership(&self) -> Option<AppliedMembership> {
         let header = self.shared.header.load();

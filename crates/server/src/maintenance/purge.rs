@@ -27,6 +27,8 @@ use crate::telemetry::name;
 const FILE: &str = "purged";
 /// Longest time between two looks at the clock, which may be set or have been suspended.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// How long one shard without a leader holds up the purge of the others.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long the snapshots of all shards may take.
 const LOGS_TIMEOUT: Duration = Duration::from_secs(6 * 60 * 60);
 /// How long deleted feature maps may stay in use.
@@ -99,6 +101,7 @@ impl Purge {
     }
 
     async fn round(&self, begun: Timestamp) -> Result<(), PurgeError> {
+        let replayed = self.wait_for_replay().await;
         let failed = |error: StateError| PurgeError::Other(with_causes(&error));
         let maps = MapPurge::begin(&self.core.host).await.map_err(failed)?;
         let purged = tokio::time::timeout(LOGS_TIMEOUT, self.purge_logs()).await;
@@ -109,12 +112,26 @@ impl Purge {
         let removed = tokio::time::timeout(MAPS_TIMEOUT, maps.finish(&self.core.host)).await;
         let in_use = "a backup, a transfer or a damaged snapshot keeps deleted feature maps";
         removed.map_err(|_| PurgeError::Other(in_use.to_owned()))?.map_err(failed)?;
+        replayed?;
         let (path, mut stored) = (self.data_dir.join(FILE), Ok(()));
         self.core
             .offload
             .in_place(&mut || stored = replace_file(&path, format!("{}\n", begun.0).as_bytes()));
         stored
             .map_err(|error| PurgeError::Other(format!("cannot write {}: {error}", path.display())))
+    }
+
+    /// After a crash the state may lack deletes that the last process had applied.
+    async fn wait_for_replay(&self) -> Result<(), PurgeError> {
+        let replayed = async {
+            while !self.core.host.replicas().iter().all(|replica| replica.has_replayed()) {
+                tokio::time::sleep(DISK_POLL_INTERVAL).await;
+            }
+        };
+        let reason = "a shard has not replayed its log since the start";
+        tokio::time::timeout(REPLAY_TIMEOUT, replayed)
+            .await
+            .map_err(|_| PurgeError::Other(reason.to_owned()))
     }
 
     /// One shard at a time, and never so that the disk becomes almost full.
