@@ -31,6 +31,7 @@ class Relay(socketserver.BaseRequestHandler):
 
 class Balancer(socketserver.ThreadingTCPServer):
     daemon_threads = True
+    request_queue_size = 128
 
     def __init__(self, nodes: Iterable[str], bytes_per_s: float = float("inf")) -> None:
         super().__init__(("127.0.0.1", 0), Relay)

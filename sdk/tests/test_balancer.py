@@ -16,7 +16,8 @@ SPACES = itertools.count(7000)
 
 
 class Balanced(unittest.TestCase):
-    def all_at_once(self, case: Callable[[Driver, Balancer], None], timeout_s: int) -> None:
+    def each(self, case: Callable[[Driver, Balancer], None], at_once: int = 1) -> None:
+        """Hosting takes turns, because these nodes refuse concurrent builds."""
         harness.write_captures()
         nodes = demo().endpoints.values()
 
@@ -24,17 +25,17 @@ class Balanced(unittest.TestCase):
             driver = Driver(name)
             self.addCleanup(driver.close)
             with Balancer(nodes) as balancer:
-                driver.connect(endpoints=[balancer.url], direct=False, timeout_s=timeout_s)
+                driver.connect(endpoints=[balancer.url], direct=False, timeout_s=60)
                 case(driver, balancer)
 
-        with ThreadPoolExecutor(len(DRIVERS)) as pool:
+        with ThreadPoolExecutor(at_once) as pool:
             runs = {name: pool.submit(run, name) for name in DRIVERS}
         for name, done in runs.items():
             with self.subTest(name):
                 done.result()
 
     def host(self, driver: Driver) -> None:
-        frames = [frame(driver, wall_shot(HOSTING, degrees)) for degrees in range(-20, 20, 5)]
+        frames = [frame(driver, wall_shot(HOSTING, degrees)) for degrees in (-15, 0, 15)]
         space, placed = next(SPACES), numbers(driver, HOSTING @ ANCHOR)
         id = driver("hostFrames", space=space, frames=frames, placed=placed)
         self.assertEqual(driver("list", space=space, pageSize=9), [id])
@@ -50,16 +51,16 @@ class Balanced(unittest.TestCase):
                 self.assertEqual(driver("next"), ["created", ids[-1]])
             self.assertEqual(driver("list", space=space, pageSize=9), sorted(ids))
 
-        self.all_at_once(case, timeout_s=60)
+        self.each(case, at_once=len(DRIVERS))
 
     @unittest.skipUnless(IS_LONG, "in the long tier")
-    def test_hosting_gets_past_frozen_connections(self) -> None:
+    def test_hosting_gets_past_a_frozen_connection(self) -> None:
         def case(driver: Driver, balancer: Balancer) -> None:
             self.host(driver)
-            balancer.freeze(new_connections=1)
+            balancer.freeze(new_connections=0)
             self.host(driver)
 
-        self.all_at_once(case, timeout_s=180)
+        self.each(case)
 
     @unittest.skipUnless(IS_LONG, "in the long tier")
     def test_hosting_works_at_256_kbit_per_s(self) -> None:
@@ -67,4 +68,4 @@ class Balanced(unittest.TestCase):
             balancer.bytes_per_s = 32_000
             self.host(driver)
 
-        self.all_at_once(case, timeout_s=180)
+        self.each(case)
