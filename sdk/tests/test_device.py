@@ -77,6 +77,8 @@ class WithDevices(Phone):
 
 
 class Devices(WithDevices):
+    is_costly = True
+
     def test_local_hosts_resolves_offline_and_drops_what_has_changed(self):
         def case(driver):
             space, proxy = next(SPACES), driver.proxy
@@ -556,5 +558,6 @@ class RealPhotos(unittest.TestCase):
             (folder / "buddha", None, ""),
         )
 
+    @unittest.skipUnless(cluster.IS_LONG, "in the long tier")
     def test_walk(self):
         self.compare((Path(cluster.WALK, "lounge"), (0, -1, 0), "at 364"))
