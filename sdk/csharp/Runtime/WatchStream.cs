@@ -21,7 +21,7 @@ namespace Anchorhold
         // The time between progress marks. A request asks for it, and a node that follows repeats it.
         public const string ProgressHeader = "anchorhold-progress-ms";
         // Behind a balancer: the time to ask for, and how late a mark may be.
-        public const int ProgressMs = 1500;
+        public const int ProgressMs = 1000;
         private const int ProgressLateMs = 1500;
         private const int ProgressMsUsual = 5000;
         // Silence after which a stream counts as broken.

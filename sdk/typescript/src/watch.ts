@@ -10,7 +10,7 @@ const SILENCE_MS_MAX = 15_000;
 const PROGRESS_HEADER = "anchorhold-progress-ms";
 const PROGRESS_MS_USUAL = 5000;
 /** Behind a balancer: the time to ask for, and how late a mark may be. */
-const PROGRESS_MS = 1500;
+const PROGRESS_MS = 1000;
 const PROGRESS_LATE_MS = 1500;
 /** Two streams that break within this time are one problem. */
 const REPEAT_MS = 30_000;

@@ -51,6 +51,6 @@ test("a watch resumes when a progress mark is late", async (t) => {
   };
   const { client, requests } = await scripted(t, [mark("a"), mark("b")]);
   for await (const { resumeToken } of client.watch({})) if (resumeToken === "b") break;
-  assert.deepEqual([requests[0].headers["anchorhold-progress-ms"], requests.at(-1).body.resumeToken], ["1500", "a"]);
+  assert.deepEqual([requests[0].headers["anchorhold-progress-ms"], requests.at(-1).body.resumeToken], ["1000", "a"]);
   assert.ok(timers.mock.calls.some((it) => it.arguments[1] === 1501));
 });
