@@ -165,8 +165,10 @@ pub struct Cache {
     pub(crate) entries: Entries,
     /// By root. It is not saved.
     pub(crate) listings: BTreeMap<AnchorId, Vec<ListedPage>>,
-    /// The ids and aliases that are evicted or gone. It is not saved.
-    pub(crate) absent: BTreeMap<String, MapState>,
+    /// The ids and aliases that are evicted or gone, and since when. It is not saved.
+    pub(crate) absent: BTreeMap<String, (MapState, Timestamp)>,
+    /// The anchors that have failed the filter of a download, by id and alias. It is not saved.
+    pub(crate) filtered: BTreeMap<String, Arc<Anchor>>,
     /// The names of the last frame that had no map for some.
     pub(crate) unsearched: Vec<String>,
     pub(crate) map_bytes_max: u64,
@@ -189,6 +191,7 @@ impl Cache {
             entries,
             listings,
             absent: BTreeMap::new(),
+            filtered: BTreeMap::new(),
             unsearched: Vec::new(),
             map_bytes_max,
             maps,
@@ -305,6 +308,7 @@ impl Cache {
         let is_meant = |other: &AnchorId| id.is_none_or(|id| id == Some(*other));
         if anchor_id.is_none() {
             self.absent.clear();
+            self.filtered.clear();
         }
         self.unsearched.clear();
         self.entries.iter_mut().filter(|(id, _)| is_meant(id)).for_each(|(_, it)| it.root = None);
@@ -335,7 +339,7 @@ impl Cache {
         self.put(anchor, now);
         if let Some(entry) = self.entries.get_mut(&id) {
             entry.root.get_or_insert_default().is_own |= is_own;
-            names_of(&entry.anchor).iter().for_each(|name| _ = self.absent.remove(name));
+            self.note_present(id);
         }
         self.note_use(id);
         self.prune(now);
@@ -350,7 +354,7 @@ impl Cache {
         if let Some(entry) = self.entries.get_mut(&id) {
             let root = entry.root.get_or_insert_default();
             (root.linked_filter, root.listed_ms) = (linked_filter, 0);
-            names_of(&entry.anchor).iter().for_each(|name| _ = self.absent.remove(name));
+            self.note_present(id);
             self.requests += 1;
             self.version += 1;
             self.note_use(id);
@@ -366,7 +370,7 @@ impl Cache {
 
     /// Ends the roots beyond the budget. A map that is here gives way only to maps that have arrived, so a
     /// download that fails evicts no more than it has brought.
-    fn evict(&mut self) {
+    fn evict(&mut self, now: Timestamp) {
         let mut roots = Vec::from_iter(self.entries.values_mut().filter(|it| it.root.is_some()));
         roots.sort_by_key(|entry| Reverse(entry.root.as_ref().map(|root| root.used)));
         // Counts and bytes: of all roots so far, and of those whose maps are here.
@@ -386,16 +390,17 @@ impl Cache {
             let (count, bytes) = sums[usize::from(is_here)];
             if LOCALIZE_CANDIDATES_MAX < count || self.map_bytes_max < size.max(bytes) {
                 entry.root = None;
-                evicted.push(entry.anchor.id.to_string());
+                evicted.extend(names_of(&entry.anchor));
             }
         }
-        evicted.iter().for_each(|id| self.note_absent(id, MapState::Evicted));
+        evicted.iter().for_each(|name| self.note_absent(name, MapState::Evicted, now));
     }
 
     /// Restores the invariant, and hides what has expired or is too old.
     pub(crate) fn prune(&mut self, now: Timestamp) {
         let before = (self.entries.len(), self.maps.len());
-        self.evict();
+        self.evict(now);
+        self.expire_gone(now);
         let hashes =
             BTreeSet::from_iter(self.entries.values().filter_map(|it| Some(it.wanted()?.sha256)));
         // A clock that was set back must not show an anchor for good.

@@ -294,14 +294,14 @@ impl Download {
                         .as_ref()
                         .is_some_and(|it| it.format == LANDMARK_MAP_FORMAT);
                     if self.query.is_some() && !has_map {
-                        cache.note_absent(&id, MapState::Gone);
+                        cache.note_absent(&id, MapState::Gone, now);
                         self.report.missing.push(id);
                     }
                     anchors.push(anchor);
                 }
                 Some(Item::Error(error)) => match Reason::from_wire(&error.reason) {
                     Some(reason) if GONE.contains(&reason) => {
-                        cache.note_absent(&id, MapState::Gone);
+                        cache.note_absent(&id, MapState::Gone, now);
                         id.parse().into_iter().for_each(|id| cache.remove(id));
                         self.report.missing.extend(self.query.is_some().then_some(id));
                     }
@@ -385,6 +385,9 @@ impl Download {
         // The nearest is the last to give way.
         for anchor in found.into_iter().rev() {
             let (id, is_root) = (anchor.id, unusable(&anchor).is_none() && filter.passes(&anchor));
+            if !filter.passes(&anchor) {
+                cache.note_filtered(&anchor);
+            }
             cache.put(anchor, now);
             if is_root {
                 cache.make_root(id, linked_filter.clone());

@@ -103,7 +103,9 @@ impl Cache {
         );
         response.truncated |= !untried.is_empty() || asks_node && may_lack;
         response.misses.extend(untried);
-        response.misses.extend(lacking.iter().map(|name| self.miss_without_map(name, asks_node)));
+        let misses = lacking.iter().map(|it| self.miss_without_map(it, &spec.filter, asks_node));
+        response.misses.extend(misses);
+        lacking.retain(|name| !self.fails_filter(name, &spec.filter));
         if !lacking.is_empty() {
             self.unsearched = lacking;
         }
@@ -117,8 +119,13 @@ impl Cache {
     }
 
     /// A resolver stops searching for an anchor that is not found, and goes on for one that is not tried.
-    fn miss_without_map(&self, name: &str, asks_node: bool) -> v1::LocalizeMiss {
-        let lack = self.map_state(name).lack();
+    fn miss_without_map(
+        &self,
+        name: &str,
+        filter: &FilterSpec,
+        asks_node: bool,
+    ) -> v1::LocalizeMiss {
+        let lack = self.map_state(name).lack().filter(|_| !self.fails_filter(name, filter));
         let may_exist = asks_node || lack.is_some();
         let reason = if may_exist { MissReason::NotTried } else { MissReason::AnchorNotFound };
         let message = lack.unwrap_or(ABSENT).to_owned();

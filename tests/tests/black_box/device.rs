@@ -163,11 +163,19 @@ async fn a_kept_map_is_hosted_once_and_a_block_empties_the_store_and_the_resolve
     built.anchor = Some(place());
     let moved = v1::Anchor { pose: Some(v1::Pose::on_earth(1.0, 2.0, 0.0)), ..place() };
     assert_eq!(device.host_map(&built, moved).await.unwrap().anchor.id, id);
+    let invalid = v1::Anchor { creator: "x".repeat(10_000), ..place() };
+    assert!(device.host_map(&built, invalid).await.is_err(), "the given fields are sent");
     let mut resolver = Resolver::new(&client, query(&id), Axes::OpenCv).with_device(&device);
     assert_eq!(see(&mut resolver, 0, 0.0).await, (Some(0.0), false));
 
     let small = DeviceConfig::new(DeviceMode::Local).with_map_bytes_max(1);
     let small = Device::open(&client, small).await.unwrap();
+    let filter = Some(v1::Filter { tags_all: vec!["other".to_owned()], ..Default::default() });
+    let filtered = v1::LocalizeRequest { filter, ..query(&id) };
+    small.download(filtered.clone()).await.unwrap();
+    let mut filtering = Resolver::new(&client, filtered, Axes::OpenCv).with_device(&small);
+    see(&mut filtering, 0, 0.0).await;
+    assert!(filtering.is_resting() && small.error().is_none());
     small.download(query(&id)).await.unwrap();
     assert!(small.error().unwrap().message().contains("left anchors out"));
     assert_eq!(small.map_state(&id), MapState::Evicted);

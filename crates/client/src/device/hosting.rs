@@ -30,7 +30,7 @@ pub struct BuiltMap {
     /// Makes all attempts to send it create one anchor.
     #[prost(string, tag = "3")]
     pub request_id: String,
-    /// If set, every attempt creates this anchor in place of the given one. Set it before the map is kept:
+    /// If set, every attempt has the pose and accuracy of this anchor. Set it before the map is kept:
     /// an attempt with another position would create a second anchor.
     #[prost(message, optional, tag = "4")]
     pub anchor: Option<v1::Anchor>,
@@ -114,7 +114,11 @@ impl Device {
             reason = "0 to 180 degrees"
         )]
         let view_arc_deg = summary.view_arc_deg.round() as u32;
-        let (anchor, feature_map) = (kept.or(Some(anchor)), Some(map.clone()));
+        let anchor = match kept {
+            Some(v1::Anchor { pose, accuracy, .. }) => v1::Anchor { pose, accuracy, ..anchor },
+            None => anchor,
+        };
+        let (anchor, feature_map) = (Some(anchor), Some(map.clone()));
         let request = v1::HostAnchorRequest {
             anchor,
             feature_map,
