@@ -34,11 +34,12 @@ const RELEASE: &str = "target/release/anchorhold";
 const WITH_HOOKS: &str = "target/chaos/anchorhold";
 
 /// What names the real captures and the weights. Without them tests would pass that measured nothing.
-const INPUTS: [&str; 5] = [
+const INPUTS: [&str; 6] = [
     "ANCHORHOLD_SCENES",
     "ANCHORHOLD_ARKIT_FLOOR",
     "ANCHORHOLD_REVISIT",
     "ANCHORHOLD_WALK",
+    "ANCHORHOLD_BUILDING",
     "ANCHORHOLD_TEST_WEIGHTS",
 ];
 
