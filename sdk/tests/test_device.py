@@ -9,6 +9,8 @@ The drivers' commands, beside those of test_walk.py: `device(mode, folder)` open
 `storeCalls` counts. `report` is a download that returns its report. `buildMap(frames, placed)`
 returns the text for `hostMap(value, space)`, and `deviceError` that of the device's error.
 `hostTwice` hosts that text at two positions. `mapState(id)` also returns whether the map is held.
+`tryHostMap(value, space, x, key)` hosts with a tag, and returns the id or reason and the new text.
+For the token `refused`, the token function fails with PERMISSION_DENIED.
 """
 
 import contextlib
@@ -21,6 +23,7 @@ import tempfile
 import threading
 import time
 import unittest
+import uuid
 from collections.abc import Iterator
 from functools import cache, partial
 from pathlib import Path
@@ -458,6 +461,40 @@ class Faults(WithDevices):
                 self.open(driver, "follow", folder)
                 walker = Walker(driver, ids=[id])
                 self.assertEqual(walker.until_drawn(wall_ahead(), id, ANCHOR)[1], 1)
+
+        self.each(case)
+
+    def test_a_built_map_keeps_only_the_pose_that_its_request_id_may_have_created(self) -> None:
+        def case(driver: Driver) -> None:
+            frames = [frame(driver, shot) for shot in self.shots]
+            host = partial(driver, "tryHostMap", space=next(SPACES))
+            self.open(driver, "local", secret="refused")
+            kept = driver("buildMap", frames=frames, placed=numbers(driver, HOSTING @ ANCHOR))
+            _, kept = host(value=kept, x=1, key="public")
+            self.open(driver, "local")
+            id, kept = host(value=kept, x=2, key="private")
+            reason, kept = host(value=kept, x=3, key="")
+            self.assertEqual(reason, "FIELD_INVALID")
+            self.assertEqual(host(value=kept, x=4, key="private")[0], id)
+            fresh = json.dumps(json.loads(kept) | {"requestId": str(uuid.uuid4())})
+            anchors = map(self.client.get_anchor, [id, host(value=fresh, x=5, key="copy")[0]])
+            got = [(it.pose.x_m, *it.tags) for it in anchors]
+            self.assertEqual(got, [(2, "private"), (5, "copy")])
+
+        self.each(case)
+
+    def test_the_error_names_a_found_anchor_whose_map_is_evicted(self) -> None:
+        budget = max(self.client.get_anchor(id).feature_map.size_bytes for id in self.ids)
+
+        def case(driver: Driver) -> None:
+            self.open(driver, "local", budget=budget)
+            driver("download", ids=[self.place])
+            walker = Walker(driver, ids=[self.place])
+            walker.until_drawn(wall_ahead(), self.place, ANCHOR)
+            driver("report", ids=[self.other])
+            for _ in range(3):
+                walker.see(wall_ahead())
+            self.assertRegex(driver("deviceError"), f"{self.place}: .* evicted")
 
         self.each(case)
 

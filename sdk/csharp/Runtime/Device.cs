@@ -142,16 +142,20 @@ namespace Anchorhold
             return new BuiltMap { FeatureMap = built.FeatureMap!, Summary = built.Summary!, RequestId = Guid.NewGuid().ToString() };
         }
 
-        /// <summary>Creates <see cref="BuiltMap.Anchor"/>, or else the given anchor, with a built map. Repeat it until it succeeds: that creates one anchor.</summary>
+        /// <summary>Creates the anchor with a built map, at the pose of <see cref="BuiltMap.Anchor"/> if that is set. Repeat it until it succeeds: that creates one anchor.</summary>
         public async Task<Hosted> HostMapAsync(BuiltMap built, Anchor anchor, CancellationToken cancel = default)
         {
+            var earlier = (built.AnchorRequestId ?? built.RequestId) == built.RequestId ? built.Anchor : null;
+            var sent = Json.Copy(anchor);
+            if (earlier != null) (sent.Pose, sent.Accuracy) = (earlier.Pose, earlier.Accuracy);
+            (built.Anchor, built.AnchorRequestId) = (earlier ?? sent, built.RequestId);
             try
             {
-                return await SendAsync(built, built.Anchor ??= Json.Copy(anchor), status.Clears, cancel).ConfigureAwait(false);
+                return await SendAsync(built, sent, status.Clears, cancel).ConfigureAwait(false);
             }
-            catch (AnchorholdException error) when (error.Code is "invalid_argument" or "already_exists" or "permission_denied" or "failed_precondition")
+            catch (AnchorholdException error) when (earlier == null && !error.OutcomeUnknown)
             {
-                // The fields are refused, so the next attempt may have others.
+                // Nothing was created, so the next attempt may have another pose.
                 built.Anchor = null;
                 throw;
             }
@@ -304,7 +308,9 @@ namespace Anchorhold
             }
             catch (AnchorholdException error)
             {
-                if (library.Exchange("resume", new() { ["reason"] = error.Reason }).Checked() is { Stop: false } next) return next;
+                // A refusal by FetchToken says nothing about the token's rights, unless the user is blocked.
+                var reason = error is { Code: "unauthenticated", InnerException: AnchorholdException, Reason: not Reasons.SubjectBlocked } ? "" : error.Reason;
+                if (library.Exchange("resume", new() { ["reason"] = reason }).Checked() is { Stop: false } next) return next;
                 throw;
             }
             return library.Exchange("resume", new() { ["response"] = response }).Checked();

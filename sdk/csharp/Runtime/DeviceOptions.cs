@@ -106,8 +106,11 @@ namespace Anchorhold
         /// <summary>Makes all attempts to send it create one anchor.</summary>
         [Preserve, JsonProperty("requestId", Required = Required.Always)] public string RequestId { get; set; } = "";
 
-        /// <summary>What HostMapAsync sends in place of the given anchor, until a node refuses it. Set it before the map is kept, or the first attempt does.</summary>
+        /// <summary>HostMapAsync takes only its pose and accuracy, in place of the given ones. Set it before the map is kept, or the first attempt does.</summary>
         [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+
+        /// <summary>The request id that Anchor was sent with. With another RequestId, HostMapAsync replaces Anchor.</summary>
+        [Preserve, JsonProperty("anchorRequestId")] public string? AnchorRequestId { get; set; }
 
         /// <summary>Reads what <see cref="ToJson"/> has written.</summary>
         public static BuiltMap FromJson(string text) => Json.Read<BuiltMap>(Encoding.UTF8.GetBytes(text));

@@ -43,7 +43,9 @@ async Task<object> Run(Request it)
         case "connect":
             var options = ClientOptions.FromEnvironment();
             (options.Endpoints, options.Token, options.Timeout) = (it.Endpoints, null, TimeSpan.FromSeconds(it.TimeoutS));
-            options.FetchToken = _ => Task.FromResult(it.Tokens.Count > 1 ? it.Tokens.Dequeue() : it.Tokens.Peek());
+            options.FetchToken = _ => it.Tokens.Peek() == "refused"
+                ? throw new AnchorholdException("PERMISSION_DENIED", "refused")
+                : Task.FromResult(it.Tokens.Count > 1 ? it.Tokens.Dequeue() : it.Tokens.Peek());
             options.EncodeJpeg = (pixels, width, height, quality) =>
             {
                 widths.Enqueue(width);
@@ -146,6 +148,17 @@ async Task<object> RunPhone(Request it)
             var first = await device.HostMapAsync(built, new() { Pose = new() { Local = new() { Space = it.Space } } });
             var second = await device.HostMapAsync(BuiltMap.FromJson(built.ToJson()), new() { Pose = new() { Local = new() { Space = it.Space, XM = 3 } } });
             return new[] { first.Anchor.Id, second.Anchor.Id };
+        case "tryHostMap":
+            var tried = BuiltMap.FromJson(it.Value);
+            try
+            {
+                var tagged = new Anchor { Pose = new() { Local = new() { Space = it.Space, XM = it.X } }, Tags = { it.Key } };
+                return new[] { (await device.HostMapAsync(tried, tagged)).Anchor.Id, tried.ToJson() };
+            }
+            catch (AnchorholdException refusal)
+            {
+                return new[] { refusal.Reason, tried.ToJson() };
+            }
         case "mapState":
             string[] states = ["not_downloaded", "held", "evicted", "too_old", "gone"];
             return new object[] { states[(int)device.MapStateOf(it.Id)], device.HasMap(it.Id) };

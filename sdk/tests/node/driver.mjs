@@ -52,7 +52,10 @@ let client, watch, events, resolver, mirror, calls;
 let [clockMs, widths] = [0, []];
 const commands = {
   connect({ endpoints, tokens, timeoutS, pixels }) {
-    const token = async () => (tokens.length > 1 ? tokens.shift() : tokens[0]);
+    const token = async () => {
+      if (tokens[0] === "refused") throw new AnchorholdError({ code: "permission_denied", reason: "PERMISSION_DENIED", message: "refused", retry: "never", outcome: "not_applied" });
+      return tokens.length > 1 ? tokens.shift() : tokens[0];
+    };
     mirror?.close();
     if (device) resolver?.reset();
     device = device?.close();
@@ -121,6 +124,11 @@ const commands = {
     const first = await device.hostMap(built, { pose: { local: { space } } });
     const second = await device.hostMap(JSON.parse(JSON.stringify(built)), { pose: { local: { space, xM: 3 } } });
     return [first.anchor.id, second.anchor.id];
+  },
+  async tryHostMap({ value, space, x, key }) {
+    const built = JSON.parse(value);
+    const result = await device.hostMap(built, { pose: { local: { space, xM: x } }, tags: [key] }).then((it) => it.anchor.id, (it) => it.reason);
+    return [result, JSON.stringify(built)];
   },
   mapState: ({ id }) => [device.mapState(id), device.hasMap(id)],
   deviceError: () => device.error?.message ?? "",

@@ -24,6 +24,12 @@ client = watch = resolver = mirror = device = capture = store = None
 calls, widths, clock_s = [], [], [0.0]
 
 
+def next_token(tokens: list[str]) -> str:
+    if tokens[0] == "refused":
+        raise ah.PermissionDenied("refused", reason="PERMISSION_DENIED")
+    return tokens.pop(0) if tokens[1:] else tokens[0]
+
+
 def counting(seen, features, prepare=_jpeg.prepare):
     widths.append(seen.camera.width)
     prepare(seen, features)
@@ -93,7 +99,7 @@ async def run(it):
             device = None
             client = (ah.AsyncClient if IS_ASYNC else ah.Client)(
                 it.endpoints,
-                token=lambda: it.tokens.pop(0) if it.tokens[1:] else it.tokens[0],
+                token=lambda: next_token(it.tokens),
                 timeout=it.timeoutS,
                 direct=it.direct,
             )
@@ -247,6 +253,12 @@ def run_device(it):
             first = device.host_map(built, ah.LocalPose(it.space, 0, 0))
             second = device.host_map(ah.BuiltMap(built.to_json()), ah.LocalPose(it.space, 3, 0))
             return [first.anchor.id, second.anchor.id]
+        case "tryHostMap":
+            built, pose = ah.BuiltMap(it.value), ah.LocalPose(it.space, it.x, 0)
+            try:
+                return [device.host_map(built, pose, tags=[it.key]).anchor.id, built.to_json()]
+            except ah.AnchorholdError as error:
+                return [error.reason, built.to_json()]
         case "mapState":
             return [device.map_state(it.id), device.has_map(it.id)]
         case "deviceError":

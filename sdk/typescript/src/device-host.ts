@@ -20,8 +20,10 @@ export interface BuiltMap {
   summary: MapSummary;
   /** Makes all attempts to send it create one anchor. */
   requestId: string;
-  /** What `hostMap` sends in place of the given anchor, until a node refuses it. Set it before the map is kept, or the first attempt does. */
+  /** `hostMap` takes only its pose and accuracy, in place of the given ones. Set it before the map is kept, or the first attempt does. */
   anchor?: Init<Anchor> | undefined;
+  /** The request id that `anchor` was sent with. With another `requestId`, `hostMap` replaces `anchor`. */
+  anchorRequestId?: string | undefined;
 }
 
 /** Copies the images at once. */

@@ -84,8 +84,11 @@ const CHECK_INTERVAL_MS = 10_000;
 const FETCH_WAIT_MS = 5000;
 /** So many maps of a download are put to use as they arrive, and the others at its end. */
 const EARLY_MAPS = 8;
-/** With these codes a node has refused an anchor's fields, so the next attempt may have others. */
-const FIELDS_REFUSED = ["invalid_argument", "already_exists", "permission_denied", "failed_precondition"];
+
+/** A token function's refusal says nothing about the token's rights, unless the user is blocked. */
+function reasonForDevice({ code, reason, cause }: AnchorholdError): string {
+  return code === "unauthenticated" && cause instanceof AnchorholdError && reason !== "SUBJECT_BLOCKED" ? "" : reason;
+}
 
 function memoryStore(): MapStore {
   const values = new Map<string, Uint8Array>();
@@ -210,13 +213,15 @@ export class Device {
     return { featureMap: featureMap as FeatureMap, summary: summary as MapSummary, requestId: options.requestId || newRequestId() };
   }
 
-  /** Creates `built.anchor`, or else `anchor`, with a built map. Repeat it until it succeeds: that creates one anchor. */
+  /** Creates `anchor` with a built map, at the pose of `built.anchor` if that is set. Repeat it until it succeeds: that creates one anchor. */
   async hostMap(built: BuiltMap, anchor: Init<Anchor>, options: CallOptions = {}): Promise<Hosted> {
-    const kept = built.anchor ?? (JSON.parse(JSON.stringify(anchor, finiteNumbers)) as Init<Anchor>);
+    const earlier = (built.anchorRequestId ?? built.requestId) === built.requestId ? built.anchor : undefined;
+    const kept = earlier ?? (JSON.parse(JSON.stringify(anchor, finiteNumbers)) as Init<Anchor>);
     // Unlike an assignment, this does not throw if the app has frozen the object.
     Reflect.set(built, "anchor", kept);
-    return this.send(built, kept, this.status.clears, options).catch((error: unknown) => {
-      if (error instanceof AnchorholdError && FIELDS_REFUSED.includes(error.code)) Reflect.deleteProperty(built, "anchor");
+    Reflect.set(built, "anchorRequestId", built.requestId);
+    return this.send(built, { ...anchor, pose: kept.pose, accuracy: kept.accuracy }, this.status.clears, options).catch((error: unknown) => {
+      if (!earlier && error instanceof AnchorholdError && !error.outcomeUnknown) Reflect.deleteProperty(built, "anchor");
       throw error;
     });
   }
@@ -365,7 +370,7 @@ export class Device {
       let failure: AnchorholdError | undefined;
       // The module knows the types: to this code the four methods are alike.
       const reply = await this.client.call(step.method.split("/")[1] as "Locate", step.request ?? {}, options).then((response) => ({ response }), (error: unknown) => {
-        if (error instanceof AnchorholdError) return { reason: (failure = error).reason };
+        if (error instanceof AnchorholdError) return { reason: reasonForDevice(failure = error) };
         throw error;
       });
       step = await this.call<Downloaded>("resume", reply);

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Literal, TypeAlias
 
+from google.protobuf.field_mask_pb2 import FieldMask
 from google.protobuf.json_format import MessageToDict, ParseDict, ParseError
 
 from anchorhold import _check, _hosting, _library, _localization, _wire
@@ -25,6 +26,7 @@ from anchorhold._errors import (
     AnchorholdError,
     FailedPrecondition,
     NotFound,
+    OutcomeUnknown,
     PermissionDenied,
     ResourceExhausted,
 )
@@ -32,6 +34,7 @@ from anchorhold._hosting import Axes, Frame, Hosted, MapSummary
 from anchorhold._library import Header, Instance
 from anchorhold._localization import Array, Localization, Transform
 from anchorhold._types import (
+    Accuracy,
     Anchor,
     AnchorRef,
     Filter,
@@ -54,8 +57,8 @@ _CHECK_INTERVAL_S = 10
 _FETCH_WAIT_S = 5
 # So many maps of a download are put to use as they arrive, and the others at its end.
 _EARLY_MAPS = 8
-# With these codes a node has refused an anchor's fields, so the next attempt may have others.
-_FIELDS_REFUSED = {"INVALID_ARGUMENT", "ALREADY_EXISTS", "PERMISSION_DENIED", "FAILED_PRECONDITION"}
+# The fields of a kept anchor that all attempts to host it share.
+_PLACE = FieldMask(paths=["pose", "accuracy"])
 _SERVICES = {"AnchorService": anchor_service_pb2, "LocateService": locate_service_pb2}
 _log = logging.getLogger("anchorhold")
 
@@ -87,7 +90,8 @@ class BuiltMap:
             fields = json.loads(text)
             self._request_id = _check.request_id(fields["requestId"])
             self._built = ParseDict(fields, pb.BuildMapResponse(), True)
-            kept = fields.get("anchor")
+            is_tied = fields.get("anchorRequestId") in (None, self._request_id)
+            kept = fields.get("anchor") if is_tied else None
             self._anchor = ParseDict(kept, anchor_pb2.Anchor(), True) if kept else None
         except (KeyError, TypeError, ValueError, ParseError) as error:
             raise ValueError("the text is not that of BuiltMap.to_json") from error
@@ -97,18 +101,26 @@ class BuiltMap:
         """How good the map is. Show its `warnings` to the user."""
         return _hosting.read_summary(self._built.summary)
 
-    def set_anchor(self, pose: Pose, **fields: Any) -> None:
-        """Fixes the anchor that `Device.host_map` creates. Call it before the map is kept."""
-        self._anchor = _anchor_to_host(NewAnchor(pose, **fields))
+    def set_anchor(self, pose: Pose, *, accuracy: Accuracy | None = None) -> None:
+        """Fixes where `Device.host_map` creates the anchor. Call it before the map is kept."""
+        self._anchor = _anchor_to_host(NewAnchor(pose, accuracy=accuracy))
 
     def to_json(self) -> str:
         """The map, with the request id and the anchor that make all attempts to send it equal."""
-        kept = {"anchor": MessageToDict(self._anchor)} if self._anchor else {}
+        kept = {}
+        if self._anchor:
+            kept = {"anchor": MessageToDict(self._anchor), "anchorRequestId": self._request_id}
         return json.dumps({**MessageToDict(self._built), "requestId": self._request_id, **kept})
 
 
 def _anchor_to_host(new: NewAnchor) -> anchor_pb2.Anchor:
     return _hosting.host_request(pb.BuildMapRequest(), new, "").anchor
+
+
+def _reason_for_device(error: AnchorholdError) -> str:
+    """A token function's refusal says nothing about the token's rights, except for a block."""
+    lacks_token = error.code == "UNAUTHENTICATED" and isinstance(error.__cause__, AnchorholdError)
+    return "" if lacks_token and error.reason != "SUBJECT_BLOCKED" else error.reason
 
 
 class Device:
@@ -318,16 +330,20 @@ class Device:
     def host_map(self, built: BuiltMap, pose: Pose, **fields: Any) -> Hosted:
         """Creates an anchor with a built map. Other arguments are those of `Client.host`.
 
-        Repeat it until it succeeds: that creates one anchor. `built` keeps the anchor of
-        `set_anchor` or of the first attempt, which is sent in place of the given one until a node
-        refuses it.
+        Repeat it until it succeeds: that creates one anchor. `built` keeps the pose and accuracy
+        of `set_anchor`, or of the first attempt that may have been applied. They are sent in place
+        of the given ones.
         """
         built = _check.instance("built", built, BuiltMap)
-        built._anchor = built._anchor or _anchor_to_host(NewAnchor(pose, **fields))
+        anchor, earlier = _anchor_to_host(NewAnchor(pose, **fields)), built._anchor
+        if earlier is None:
+            built._anchor = anchor
+        else:
+            _PLACE.MergeMessage(earlier, anchor, replace_message_field=True)
         try:
-            return self._send(built, built._anchor, self._clears)
+            return self._send(built, anchor, self._clears)
         except AnchorholdError as error:
-            if error.code in _FIELDS_REFUSED:
+            if earlier is None and not isinstance(error, OutcomeUnknown):
                 built._anchor = None
             raise
 
@@ -482,7 +498,8 @@ class Device:
                 step["method"], ParseDict(step["request"], request()), kind
             )
         except AnchorholdError as error:
-            if (step := self._instance.call("resume", reason=error.reason or "")).get("stop"):
+            step = self._instance.call("resume", reason=_reason_for_device(error))
+            if step.get("stop"):
                 raise
             return step
         return self._instance.call("resume", response=MessageToDict(reply))
