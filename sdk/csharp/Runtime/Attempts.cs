@@ -45,6 +45,8 @@ namespace Anchorhold
         // The compressed body, as long as that is what is sent.
         private byte[]? packed;
         private double timeMs;
+        // When a piece of the body was last written, by the running clock.
+        private long pieceMs;
         private int failures, timeouts;
         private bool mayHaveApplied, hasRefreshed;
 
@@ -208,16 +210,19 @@ namespace Anchorhold
             var lateMs = Math.Max(transport.Hedging.LateMs(path), BuildsMap ? BuildLateMs : isCostly ? AttemptMs : 0);
             var delayMs = Math.Min(lateMs + UploadMs, timeouts > 0 ? attemptMs * RetryShare : attemptMs);
             if (!transport.Redials) return PostAsync(endpoint, token, attemptMs, cancel);
-            return transport.Hedging.RaceAsync(path, delayMs < attemptMs ? delayMs : Timeout.Infinite, lateMs / 2, (isCopy, own) =>
+            bool IsUploading() => (packed ?? body).Length > GzipAboveBytes && running.ElapsedMilliseconds - Interlocked.Read(ref pieceMs) < lateMs;
+            return transport.Hedging.RaceAsync(path, delayMs < attemptMs ? delayMs : Timeout.Infinite, lateMs / 2, IsUploading, (isCopy, own) =>
             {
                 mayHaveApplied |= isCopy;
                 return PostAsync(endpoint, token, attemptMs, own);
             }, cancel);
         }
 
+        private void NotePiece() => Interlocked.Exchange(ref pieceMs, running.ElapsedMilliseconds);
+
         private async Task<HttpResponseMessage> PostAsync(string endpoint, string token, int attemptMs, CancellationToken cancel)
         {
-            using var request = new HttpRequestMessage(HttpMethod.Post, endpoint + path) { Content = new PiecewiseContent(packed ?? body) };
+            using var request = new HttpRequestMessage(HttpMethod.Post, endpoint + path) { Content = new PiecewiseContent(packed ?? body, NotePiece) };
             if (packed != null) request.Content.Headers.ContentEncoding.Add("gzip");
             if (!IsStream) request.Headers.Add("accept-encoding", "gzip");
             request.Content.Headers.ContentType = new MediaTypeHeaderValue(IsStream ? "application/connect+json" : "application/json");

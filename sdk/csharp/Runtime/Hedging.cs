@@ -31,7 +31,7 @@ namespace Anchorhold
         public double LateMs(string path) => Math.Max(DelayMsMin, LateFactor * usualMs.GetOrAdd(path, 0));
 
         /// <summary>Ends with the first response, and cancels the other requests. The delay is before the first copy, the gap between later ones.</summary>
-        public async Task<HttpResponseMessage> RaceAsync(string path, double delayMs, double gapMs, Post post, CancellationToken cancel)
+        public async Task<HttpResponseMessage> RaceAsync(string path, double delayMs, double gapMs, Func<bool> isUploading, Post post, CancellationToken cancel)
         {
             var first = new TaskCompletionSource<HttpResponseMessage>(TaskCreationOptions.RunContinuationsAsynchronously);
             using var over = CancellationTokenSource.CreateLinkedTokenSource(cancel);
@@ -42,6 +42,11 @@ namespace Anchorhold
                     cancel.ThrowIfCancellationRequested();
                     _ = SendAsync(path, post, copies > 0, first, over.Token);
                     await Task.WhenAny(first.Task, Task.Delay((int)(copies == 0 ? delayMs : gapMs), over.Token)).ConfigureAwait(false);
+                    // A copy would take bandwidth from a body that still advances.
+                    while (!first.Task.IsCompleted && !cancel.IsCancellationRequested && isUploading())
+                    {
+                        await Task.WhenAny(first.Task, Task.Delay((int)gapMs, over.Token)).ConfigureAwait(false);
+                    }
                 }
                 return await first.Task.ConfigureAwait(false);
             }

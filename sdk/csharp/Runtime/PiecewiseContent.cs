@@ -13,14 +13,16 @@ namespace Anchorhold
         private const int PieceBytes = 64 << 10;
 
         private readonly byte[] body;
+        private readonly Action onPiece;
 
-        public PiecewiseContent(byte[] body) => this.body = body;
+        public PiecewiseContent(byte[] body, Action onPiece) => (this.body, this.onPiece) = (body, onPiece);
 
         protected override async Task SerializeToStreamAsync(Stream stream, TransportContext? context)
         {
             for (var sent = 0; sent < body.Length; sent += PieceBytes)
             {
                 await stream.WriteAsync(body.AsMemory(sent, Math.Min(PieceBytes, body.Length - sent))).ConfigureAwait(false);
+                onPiece();
             }
         }
 

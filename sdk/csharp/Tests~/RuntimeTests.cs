@@ -11,6 +11,13 @@ static class RuntimeTests
 {
     public static readonly Dictionary<string, Func<Task>> All = new()
     {
+        ["no copy is sent while a body advances"] = async () =>
+        {
+            var (asked, silent) = (0, new TaskCompletionSource<HttpResponseMessage>());
+            using var response = await new Hedging().RaceAsync(
+                "", 1, 1, () => ++asked < 3, (isCopy, _) => isCopy ? Task.FromResult(new HttpResponseMessage()) : silent.Task, default);
+            Equal(3, asked);
+        },
         ["code stripping keeps every serialized property"] = Sync(() =>
         {
             var messages = typeof(Anchor).Assembly.GetTypes().Where(it => it.Namespace == "Anchorhold.Api");

@@ -17,6 +17,8 @@ export interface HedgePlan {
   /** Time before the first copy, and between later ones. */
   delayMs: number;
   gapMs: number;
+  /** Copies of a large request would starve each other, so it gets only one. */
+  isLarge: boolean;
   onCopy: () => void;
 }
 
@@ -44,7 +46,7 @@ export class Hedging {
         const [own, begun] = [new AbortController(), performance.now()];
         open.add(own);
         if (copies > 0) plan.onCopy();
-        if (copies < COPIES_MAX) timer = setTimeout(() => send(copies + 1), copies === 0 ? plan.delayMs : plan.gapMs);
+        if (copies < (plan.isLarge ? 1 : COPIES_MAX)) timer = setTimeout(() => send(copies + 1), copies === 0 ? plan.delayMs : plan.gapMs);
         post(own.signal).then((response) => resolve([response, own, performance.now() - begun]), (error: unknown) => {
           if (copies === 0 || endsAttempt(error)) reject(error instanceof Error ? error : new Error(String(error)));
         });

@@ -56,6 +56,8 @@ const TIMEOUT_MS_MAX = 600_000;
 const ATTEMPT_MS = 5000;
 /** Time before a build is hedged. */
 const BUILD_LATE_MS = 20_000;
+/** `fetch` does not show the progress of an upload, so that gets this multiple of its time before it is hedged. */
+const UPLOAD_LATE_FACTOR = 2;
 /** After a timeout, an attempt is hedged when this share of its time is over, however large its request is. */
 const RETRY_SHARE = 0.75;
 /** A browser sends all requests to an address over one HTTP/2 connection, and a page cannot ask for another. */
@@ -293,10 +295,11 @@ export class Transport {
     const [service, effect] = METHODS[method];
     // Only the first response to an administrator's write shows a new secret.
     if (!this.redials || effect === "once" || (effect === "write" && service.startsWith("admin."))) return undefined;
-    const isCostly = method === "Localize" || this.bytesInFlight > GZIP_ABOVE_BYTES;
+    const isLarge = this.bytesInFlight > GZIP_ABOVE_BYTES;
+    const isCostly = method === "Localize" || isLarge;
     const lateMs = Math.max(this.hedging.lateMs(url), buildsMap(method) ? BUILD_LATE_MS : isCostly ? ATTEMPT_MS : 0);
-    const delayMs = Math.ceil(Math.min(lateMs + this.uploadMs(), tried.timeouts > 0 ? timeMs * RETRY_SHARE : Infinity));
-    return { delayMs, gapMs: lateMs / 2, onCopy: () => (tried.mayHaveApplied = true) };
+    const delayMs = Math.ceil(Math.min(lateMs + UPLOAD_LATE_FACTOR * this.uploadMs(), tried.timeouts > 0 ? timeMs * RETRY_SHARE : Infinity));
+    return { delayMs, gapMs: lateMs / 2, isLarge, onCopy: () => (tried.mayHaveApplied = true) };
   }
 
   /** Chooses the next node. Returns the pause before asking it, or nothing to give up. */

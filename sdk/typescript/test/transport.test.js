@@ -2,7 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AnchorholdError } from "../dist/index.js";
+import { Hedging } from "../dist/hedge.js";
+import { AnchorholdError, Device } from "../dist/index.js";
 import { ANCHOR, BROKEN, fail, scripted } from "./scripted.js";
 
 const SILENT = () => undefined;
@@ -36,6 +37,23 @@ test("a slow request stays open beside its copies", async (t) => {
   const { client, requests } = await scripted(t, [(it) => (first = it), BROKEN, () => first.end(JSON.stringify(ANCHOR)), SILENT]);
   assert.equal((await client.createAnchor({})).id, "a");
   assert.equal(new Set(requests.map((it) => it.body.requestId)).size, 1);
+});
+
+test("a large request gets one copy", async () => {
+  let copies = 0;
+  const plan = { delayMs: 0, gapMs: 0, isLarge: true, onCopy: () => ++copies };
+  await new Hedging().race("", plan, () => new Promise((resolve) => copies > 0 && setTimeout(resolve, 50)));
+  assert.equal(copies, 1);
+});
+
+test("of a token function's reasons, only a block reaches the device's module", async (t) => {
+  for (const [reason, expected] of [["PERMISSION_DENIED", ""], ["SUBJECT_BLOCKED", "SUBJECT_BLOCKED"]]) {
+    const refusal = new AnchorholdError({ code: "permission_denied", reason, message: "", retry: "never", outcome: "not_applied" });
+    const { client } = await scripted(t, [ANCHOR], { token: () => Promise.reject(refusal) });
+    const call = t.mock.fn((name) => (name === "download" ? { method: "AnchorService/GetFeatureMap" } : {}));
+    await Device.prototype.callAll.call({ client, call, closing: new AbortController(), inStoreOrder: SILENT }, {}, {});
+    assert.deepEqual(call.mock.calls[1].arguments, ["resume", { reason: expected }]);
+  }
 });
 
 test("the refusal of a copy leaves the outcome unknown", async (t) => {

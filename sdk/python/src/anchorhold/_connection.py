@@ -26,6 +26,11 @@ _HEAD_START_S = 1.0
 _CHECK_S = 5.0
 
 
+class _LossCheck:
+    def __init__(self) -> None:
+        self.done, self.is_lost = threading.Event(), False
+
+
 class Connection:
     """Holds the channel that new attempts use. Each channel connects at its first call."""
 
@@ -34,6 +39,7 @@ class Connection:
         self._lock, self._checking = threading.Lock(), threading.Lock()
         # gRPC closes a channel when the last call has let go of it.
         self._channels: weakref.WeakSet[grpc.Channel] = weakref.WeakSet()
+        self._loss_checks: dict[grpc.Channel, _LossCheck] = {}
         self._is_closed = self._is_suspect = False
         self.channel = self._new_channel()
 
@@ -61,9 +67,23 @@ class Connection:
             self._checking.release()
 
     def is_lost(self, channel: grpc.Channel, timeout_s: float = _CHECK_S) -> bool:
-        """Whether the channel of an open call is silent while another one answers."""
-        end = time.monotonic() + min(timeout_s, _CHECK_S)
-        return self._check(channel, _HEAD_START_S, end) not in (channel, None)
+        """Whether the channel of an open call is silent while another one answers.
+
+        All calls and watches on the channel share one check.
+        """
+        timeout_s, own = min(timeout_s, _CHECK_S), _LossCheck()
+        with self._lock:
+            check = self._loss_checks.setdefault(channel, own)
+        if check is not own:
+            return check.done.wait(timeout_s) and check.is_lost
+        try:
+            winner = self._check(channel, _HEAD_START_S, time.monotonic() + timeout_s)
+            own.is_lost = winner not in (channel, None)
+            return own.is_lost
+        finally:
+            with self._lock:
+                del self._loss_checks[channel]
+            own.done.set()
 
     def close(self) -> None:
         with self._lock:
