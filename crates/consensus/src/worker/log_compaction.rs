@@ -99,7 +99,8 @@ impl LogPurge {
         let groups = log.groups().into_iter().filter(|group| group.shard != ShardId::CATALOG.0);
         let purges = groups.filter_map(|group| {
             let applied = match host.registry().replica_of_group(group) {
-                Some(replica) => replica.raft().metrics().borrow_watched().last_applied?.index,
+                // Raft's metrics may lag behind a write that was just acknowledged.
+                Some(replica) => replica.shared().applied.borrow().end.checked_sub(1)?,
                 None => log.group(group)?.last?.index,
             };
             Some(Self { group, applied })
