@@ -105,7 +105,7 @@ const SERVER: Table = Table {
         ("audit", &[]),
         ("token", &[]),
         ("watch", &[]),
-        ("core", &["index", "localizer", "watch"]),
+        ("core", &["index", "localizer", "token", "watch"]),
         ("shard", &["index", "localizer", "watch", "core"]),
         ("coordinator", &["localizer", "core", "shard"]),
         ("scheduler", &["core", "shard", "coordinator"]),
@@ -128,6 +128,7 @@ const SERVER: Table = Table {
             "node",
             &[
                 "audit",
+                "token",
                 "index",
                 "watch",
                 "core",
