@@ -140,13 +140,11 @@ impl<'a> Dispatch<'a> {
                 Ok(()) => self.try_node(node, request.clone(), tries.is_slow).await,
                 Err(error) => Err(error),
             };
+            if answer.is_ok() && request.needs_leader() {
+                core.routes.set_leader(shard.shard_id, Some(node));
+            }
             let error = match answer {
-                Ok(reply) => {
-                    if request.needs_leader() {
-                        core.routes.set_leader(shard.shard_id, Some(node));
-                    }
-                    return Ok(reply);
-                }
+                Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
             match &error {
