@@ -495,6 +495,7 @@ class Faults(WithDevices):
             for _ in range(3):
                 walker.see(wall_ahead())
             self.assertRegex(driver("deviceError"), f"{self.place}: .* evicted")
+            self.assertEqual(walker.state["hint"], "look_around")
 
         self.each(case)
 

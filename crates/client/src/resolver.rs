@@ -212,7 +212,12 @@ impl Resolver {
         let (exchange, response) = match finished {
             Finished::Localized(done) => *done,
             Finished::Read(read) => {
-                self.session.found.update(read);
+                let Session { found, seen, response, .. } = &mut self.session;
+                found.update(read);
+                // An anchor that went with its map on the device still exists, so the search goes on.
+                if response.misses.iter().any(|miss| miss.reason() == MissReason::NotTried) {
+                    seen.retain(|id, _| found.tracks.contains_key(id));
+                }
                 return Ok(None);
             }
         };

@@ -374,6 +374,11 @@ namespace Anchorhold
             lock (gate)
             {
                 turn.State.Found.Update(read);
+                // An anchor that went with its map on the device still exists, so the search goes on.
+                if (turn.State.Misses.Any(miss => miss.Reason == MissReason.NotTried))
+                {
+                    foreach (var id in turn.State.Seen.Keys.Except(turn.State.Found.Tracks.Keys).ToList()) turn.State.Seen.Remove(id);
+                }
                 UpdateNeeds(turn.State);
             }
         }

@@ -264,6 +264,10 @@ export class Resolver {
     const mayList = response.linkedTruncated && (plan.isRefresh || outcome.hasAdded);
     const listed = mayList ? await this.listLinked(trusted, state.found, options) : new Set<string>();
     if (plan.isRefresh) await this.read(state.found.idsMissingFrom(response).filter((id) => !listed.has(id)), state.found, options);
+    // An anchor that went with its map on the device still exists, so the search goes on.
+    if (response.misses.some(({ reason }) => reason === "MISS_REASON_NOT_TRIED")) {
+      for (const id of state.seen.keys()) if (!state.found.tracks.has(id)) state.seen.delete(id);
+    }
   }
 
   /** The ids that a frame is sent for. Unset means the query's position or radio ids. */

@@ -397,6 +397,9 @@ class Resolver:
             self._continue_round(state.round, trusted, is_cut)
             others = [id for id in state.found.ids_missing_from(result) if id not in listed]
         state.found.update({**listed, **self._read(others)})
+        if any(it.reason == "NOT_TRIED" for it in result.misses):
+            # An anchor that went with its map on the device still exists, so the search goes on.
+            state.seen = {id: it.anchor for id, it in state.found.anchors().items()}
 
     def _ids_for(
         self, plan: Plan, skipped: Mapping[str, Anchor], state: _State
