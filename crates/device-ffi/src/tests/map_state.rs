@@ -33,7 +33,13 @@ fn only_a_nodes_word_makes_an_id_or_an_alias_not_found() {
         assert_eq!(ask(&mut app, name), "held found false");
         app.node.remove(&id(1));
         app.download(Value::Null);
-        assert_eq!(ask(&mut app, name), "gone ANCHOR_NOT_FOUND false");
+        // A check reads the id, and another anchor may have taken the alias.
+        let expected = if name == id(1) {
+            "gone ANCHOR_NOT_FOUND false"
+        } else {
+            "not_downloaded NOT_TRIED true"
+        };
+        assert_eq!(ask(&mut app, name), expected);
         app.call(json!({"call": "drop_map"}));
         assert_eq!(ask(&mut app, name), "not_downloaded NOT_TRIED true");
         app.download(json!({"anchors": {"ids": [name]}}));
