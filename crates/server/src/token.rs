@@ -20,7 +20,6 @@ mod tests;
 
 use std::sync::Arc;
 
-use anchorhold_consensus::FORMAT_7;
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_proto::credential::check_token_length;
@@ -55,9 +54,8 @@ struct Verified {
 enum Signer {
     /// The token key of the grant's API key.
     Key([u8; 32]),
-    /// An issuer's keys, as they were at one version. `needs_proof` if the token is bound to a key, and
-    /// the issuer's settings do not allow that.
-    Issuer { set: Arc<KeySet>, version: u64, needs_proof: bool },
+    /// An issuer's keys, as they were at one version.
+    Issuer { set: Arc<KeySet>, version: u64 },
 }
 
 impl Verifier {
@@ -75,7 +73,6 @@ impl Verifier {
         catalog: &CatalogState,
         token: &str,
         now: Timestamp,
-        data_format: u32,
     ) -> Result<Arc<Grant>, Failure> {
         check_token_length(token)?;
         let digest = auth::digest(token.as_bytes());
@@ -97,15 +94,6 @@ impl Verifier {
         }
         if now < verified.not_before {
             return Err(invalid("the token is not valid yet"));
-        }
-        // An earlier format cannot store the setting that allows them.
-        if FORMAT_7 <= data_format
-            && matches!(verified.signer, Signer::Issuer { needs_proof: true, .. })
-        {
-            return Err(invalid(
-                "the token is bound to a key (`cnf`), and nodes check no proof of it: ask the issuer \
-                 for a bearer token, or set the issuer with --allow-bound-tokens",
-            ));
         }
         auth::check_active(catalog, verified.grant.account)?;
         let subject = verified.grant.subject.as_deref().unwrap_or_default();
@@ -138,7 +126,7 @@ impl Verified {
             Signer::Key(public_key) => {
                 catalog.token_key(&self.grant.key_id) == Some((account, public_key))
             }
-            Signer::Issuer { set, version, .. } => {
+            Signer::Issuer { set, version } => {
                 let trusted = catalog.issuer(&set.issuer.url, &set.issuer.audience);
                 trusted == Some((account, &set.issuer)) && set.is_current(*version)
             }

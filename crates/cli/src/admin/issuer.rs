@@ -72,6 +72,10 @@ pub(super) struct SetArgs {
     /// Accept tokens that are bound to a key (the claim `cnf`). No proof is checked, so a copied token works
     #[arg(long)]
     allow_bound_tokens: bool,
+    /// Reject tokens that are bound to a key. Without either flag a trusted issuer keeps its rule, and a new
+    /// one of a finalized cluster rejects them
+    #[arg(long, conflicts_with = "allow_bound_tokens")]
+    reject_bound_tokens: bool,
     /// URL of the issuer's signing keys [default: from its discovery document]
     #[arg(long, value_name = "URL")]
     jwks_url: Option<String>,
@@ -93,7 +97,7 @@ struct IssuerView {
     own: bool,
     known_ids: bool,
     maps: bool,
-    allow_bound_tokens: bool,
+    reject_bound_tokens: bool,
     /// In a listing: a line for each node that cannot fetch its keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fetch_errors: Vec<String>,
@@ -182,8 +186,8 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
     if args.known_ids {
         require_feature(admin, FEATURE_FORMAT_5, "--known-ids").await?;
     }
-    if args.allow_bound_tokens {
-        require_feature(admin, FEATURE_FORMAT_7, "--allow-bound-tokens").await?;
+    if args.reject_bound_tokens {
+        require_feature(admin, FEATURE_FORMAT_7, "--reject-bound-tokens").await?;
     }
     let ca_pem = args.issuer_ca_file.map(|path| {
         let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
@@ -198,7 +202,8 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
         default_role: args.default_role.map(Role::to_wire).unwrap_or_default(),
         role_map: args.role_map,
         groups_claim: args.groups_claim.unwrap_or_default(),
-        allow_bound_tokens: args.allow_bound_tokens.then_some(true),
+        reject_bound_tokens: (args.reject_bound_tokens || args.allow_bound_tokens)
+            .then_some(args.reject_bound_tokens),
     };
     let account = account::number(admin, &args.id.account).await?;
     let request = admin_v1::SetIssuerRequest {
@@ -218,6 +223,7 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
         issuer: IssuerView {
             known_ids: args.known_ids,
             maps: args.maps || !args.known_ids,
+            reject_bound_tokens: reply.reject_bound_tokens,
             ..IssuerView::new(issuer, args.own)
         },
         signing_keys: reply.signing_keys,
@@ -252,6 +258,8 @@ fn table(issuers: &[IssuerView]) -> String {
                 (false, _) => "any anchor",
             }
             .to_owned(),
+            if issuer.reject_bound_tokens { "rejected" } else { "accepted without proof" }
+                .to_owned(),
         ]
     });
     let header = [
@@ -263,6 +271,7 @@ fn table(issuers: &[IssuerView]) -> String {
         "ROLE MAP",
         "GROUPS CLAIM",
         "READS",
+        "BOUND TOKENS",
     ];
     output::table(header, rows)
 }
@@ -286,7 +295,7 @@ impl IssuerView {
             own,
             known_ids: false,
             maps: true,
-            allow_bound_tokens: issuer.allow_bound_tokens.unwrap_or(false),
+            reject_bound_tokens: issuer.reject_bound_tokens.unwrap_or(false),
             fetch_errors: Vec::new(),
         }
     }

@@ -81,8 +81,8 @@ pub struct Issuer {
     pub known_ids: bool,
     /// With `known_ids`: whether they may download feature maps.
     pub maps: bool,
-    /// Whether tokens that are bound to a key (`cnf`) are accepted without a proof. Needs format 7.
-    pub allow_bound_tokens: bool,
+    /// Whether tokens that are bound to a key (`cnf`) are rejected. Needs format 7.
+    pub reject_bound_tokens: bool,
 }
 
 /// The last position of an encoded [`Issuer`]. The first two variants have the bytes of the `Option` that
@@ -118,10 +118,10 @@ impl Serialize for Issuer {
             groups_claim,
             known_ids,
             maps,
-            allow_bound_tokens,
+            reject_bound_tokens,
         } = self;
         let tail = match (*own, *default_role) {
-            (own, default_role) if *allow_bound_tokens => IssuerTail::Bound(
+            (own, default_role) if *reject_bound_tokens => IssuerTail::Bound(
                 own,
                 default_role,
                 role_map.clone(),
@@ -156,7 +156,7 @@ impl<'de> Deserialize<'de> for Issuer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (url, audience, jwks_url, ca_pem, role_claim, tail) =
             Deserialize::deserialize(deserializer)?;
-        let allow_bound_tokens = matches!(tail, IssuerTail::Bound(..));
+        let reject_bound_tokens = matches!(tail, IssuerTail::Bound(..));
         let maps = matches!(tail, IssuerTail::KnownIdsWithMaps(..) | IssuerTail::Bound(.., true));
         let (mut groups_claim, known_ids) = (
             None,
@@ -187,7 +187,7 @@ impl<'de> Deserialize<'de> for Issuer {
             groups_claim,
             known_ids,
             maps,
-            allow_bound_tokens,
+            reject_bound_tokens,
         })
     }
 }

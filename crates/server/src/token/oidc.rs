@@ -81,6 +81,12 @@ pub(super) async fn verify(
     if decoded["events"].get(LOGOUT_EVENT).is_some() {
         return Err(invalid("the token is a logout token"));
     }
+    if issuer.reject_bound_tokens && !decoded["cnf"].is_null() {
+        return Err(invalid(
+            "the token is bound to a key (`cnf`), and nodes check no proof of it: ask the issuer \
+             for a bearer token, or set the issuer with --allow-bound-tokens",
+        ));
+    }
     let role = role(issuer, &decoded).ok_or_else(|| {
         let claim = issuer.role_claim.as_deref().unwrap_or_default();
         let wanted = match issuer.role_map.is_empty() {
@@ -102,8 +108,7 @@ pub(super) async fn verify(
         ..Grant::of_key(account, "", role).held_by(subject(&claims.sub)?, groups)
     };
     let not_before = timestamp(claims.nbf.unwrap_or(0.0))?.0.saturating_sub(NOT_BEFORE_LEEWAY_MS);
-    let needs_proof = !decoded["cnf"].is_null() && !issuer.allow_bound_tokens;
-    let signer = Signer::Issuer { set, version: keys.version, needs_proof };
+    let signer = Signer::Issuer { set, version: keys.version };
     Ok(Verified { grant: Arc::new(grant), not_before: Timestamp(not_before), signer })
 }
 

@@ -107,7 +107,7 @@ fn issuer(claim: &str) -> Issuer {
         groups_claim: None,
         known_ids: false,
         maps: false,
-        allow_bound_tokens: false,
+        reject_bound_tokens: false,
     }
 }
 

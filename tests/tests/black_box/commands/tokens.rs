@@ -102,6 +102,15 @@ async fn an_issuer_is_trusted_with_a_warning_while_it_is_down() {
     assert_eq!(listed(), json!([url, true, null]));
     shell.json(&words(&format!("account issuer set {issuer} --default-role reader")));
     assert_eq!(listed(), json!([url, false, null]));
+    for (flag, rejects) in [
+        ("", true),
+        (" --allow-bound-tokens", false),
+        ("", false),
+        (" --reject-bound-tokens", true),
+    ] {
+        let line = format!("account issuer set {issuer} --default-role reader{flag}");
+        assert_eq!(shell.json(&words(&line))["reject_bound_tokens"], rejects, "{line}");
+    }
     let mapped = format!("account issuer set {issuer} --role-claim groups --role-map");
     shell.json(&[&words(&mapped)[..], &["CN=AR editors,OU=a=owner"]].concat());
     let role_map = &shell.json(&["account", "issuer", "list", &number])[0]["role_map"];

@@ -46,7 +46,7 @@ fn issuer(audience: &str) -> AccessChange {
         groups_claim: None,
         known_ids: false,
         maps: false,
-        allow_bound_tokens: false,
+        reject_bound_tokens: false,
     })
 }
 

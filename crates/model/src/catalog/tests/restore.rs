@@ -30,7 +30,7 @@ fn rows(number: u32, name: &str) -> (AccountRecord, AccountAccess) {
             groups_claim: None,
             known_ids: false,
             maps: false,
-            allow_bound_tokens: false,
+            reject_bound_tokens: false,
         }],
     };
     (record, access)

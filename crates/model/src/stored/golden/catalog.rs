@@ -47,7 +47,7 @@ fn issuer() -> Issuer {
         groups_claim: None,
         known_ids: false,
         maps: false,
-        allow_bound_tokens: false,
+        reject_bound_tokens: false,
     }
 }
 
@@ -407,7 +407,7 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     let issuers = vec![Issuer { known_ids: true, maps: true, ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+maps", &CatalogChange::Access(access));
-    let issuers = vec![Issuer { known_ids: true, allow_bound_tokens: true, ..issuer() }];
+    let issuers = vec![Issuer { known_ids: true, reject_bound_tokens: true, ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+bound", &CatalogChange::Access(access));
     let quota = crate::catalog::Quota { creator_anchors: Some(5), creator_bytes: Some(6), ..QUOTA };

@@ -27,7 +27,10 @@ pub(super) async fn set(
     request: wire::SetIssuerRequest,
     key_sets: &KeySets,
 ) -> Result<wire::SetIssuerResponse, Failure> {
-    let issuer = match (request.issuer, request.own_issuer, request.known_ids_issuer) {
+    let for_known_ids = request.known_ids_issuer.as_ref().and_then(|it| it.issuer.as_ref());
+    let given = request.issuer.as_ref().or(request.own_issuer.as_ref()).or(for_known_ids);
+    let has_bound_token_rule = given.is_some_and(|it| it.reject_bound_tokens.is_some());
+    let mut issuer = match (request.issuer, request.own_issuer, request.known_ids_issuer) {
         (Some(issuer), None, None) => from_wire(issuer, false).map_err(|it| it.within("issuer")),
         (None, Some(issuer), None) => from_wire(issuer, true).map_err(|it| it.within("own_issuer")),
         (None, None, Some(issuer)) => {
@@ -39,7 +42,15 @@ pub(super) async fn set(
             "set only one of `issuer`, `own_issuer` and `known_ids_issuer`",
         )),
     }?;
+    if !has_bound_token_rule && call.core.host.protocol().has_format(FORMAT_7) {
+        // A trusted issuer keeps its rule, so a script that predates the rule locks nobody out.
+        call.core.catch_up_with_catalog(&call.deadline).await?;
+        let catalog = call.core.catalog();
+        let known = catalog.issuer(&issuer.url, &issuer.audience);
+        issuer.reject_bound_tokens = known.is_none_or(|(_, known)| known.reject_bound_tokens);
+    }
     check_format(&call, &issuer)?;
+    let reject_bound_tokens = issuer.reject_bound_tokens;
     let change = AccessChange::SetIssuer(issuer.clone());
     propose(&call, request.account, &request.request_id, change).await?;
     let catalog = catalog::shown(&call, |catalog| {
@@ -49,15 +60,19 @@ pub(super) async fn set(
     // Only the catalog's settings may replace the cached keys: this may be an old request's retry.
     let Some((_, issuer)) = catalog.issuer(&issuer.url, &issuer.audience) else {
         let fetch_error = "this node's catalog does not have the issuer".to_owned();
-        return Ok(wire::SetIssuerResponse { signing_keys: 0, fetch_error });
+        return Ok(wire::SetIssuerResponse { signing_keys: 0, fetch_error, reject_bound_tokens });
     };
     let set = key_sets.of(issuer);
     let Ok(keys) = tokio::time::timeout(call.deadline.remaining() / 2, set.fetch()).await else {
         let fetch_error = "the issuer did not answer in time".to_owned();
-        return Ok(wire::SetIssuerResponse { signing_keys: 0, fetch_error });
+        return Ok(wire::SetIssuerResponse { signing_keys: 0, fetch_error, reject_bound_tokens });
     };
     let fetch_error = keys.error.clone().unwrap_or_default();
-    Ok(wire::SetIssuerResponse { signing_keys: count(keys.len()), fetch_error })
+    Ok(wire::SetIssuerResponse {
+        signing_keys: count(keys.len()),
+        fetch_error,
+        reject_bound_tokens,
+    })
 }
 
 pub(super) async fn delete(
@@ -85,8 +100,8 @@ async fn propose(
 
 /// Refuses an issuer that the previous release cannot read, until the upgrade is finalized.
 pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> {
-    if issuer.allow_bound_tokens {
-        require_finalized(&call.core, FORMAT_7, "Issuers with --allow-bound-tokens")?;
+    if issuer.reject_bound_tokens {
+        require_finalized(&call.core, FORMAT_7, "Issuers with --reject-bound-tokens")?;
     }
     if issuer.known_ids {
         require_finalized(&call.core, FORMAT_5, "Issuers with --known-ids")?;
@@ -116,7 +131,7 @@ pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, Field
         default_role,
         role_map,
         groups_claim,
-        allow_bound_tokens,
+        reject_bound_tokens,
     } = issuer;
     for (field, text) in [
         ("url", &url),
@@ -164,7 +179,7 @@ pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, Field
         groups_claim,
         known_ids: false,
         maps: false,
-        allow_bound_tokens: allow_bound_tokens.unwrap_or(false),
+        reject_bound_tokens: reject_bound_tokens.unwrap_or(false),
     })
 }
 
@@ -218,7 +233,7 @@ fn to_wire(issuer: &Issuer) -> wire::Issuer {
         maps: _,
         role_map,
         groups_claim,
-        allow_bound_tokens,
+        reject_bound_tokens,
     } = issuer.clone();
     let mapping =
         |(value, role)| wire::RoleMapping { value, role: access_role_to_wire(role).into() };
@@ -231,7 +246,7 @@ fn to_wire(issuer: &Issuer) -> wire::Issuer {
         default_role: default_role.map(access_role_to_wire).unwrap_or_default().into(),
         role_map: role_map.into_iter().map(mapping).collect(),
         groups_claim: groups_claim.unwrap_or_default(),
-        allow_bound_tokens: allow_bound_tokens.then_some(true),
+        reject_bound_tokens: reject_bound_tokens.then_some(true),
     }
 }
 

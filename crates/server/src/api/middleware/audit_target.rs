@@ -78,7 +78,7 @@ pub(crate) fn issuer(request: &wire::SetIssuerRequest) -> Fields {
         jwks_url: url(&issuer.jwks_url),
         role_claim: issuer.role_claim.as_str(),
         groups_claim: issuer.groups_claim.as_str(),
-        allow_bound_tokens: issuer.allow_bound_tokens,
+        reject_bound_tokens: issuer.reject_bound_tokens,
         default_role: role(issuer.default_role),
         own: (request.own_issuer.is_some() || known_ids.is_some_and(|it| it.own)).then_some(true),
         known_ids: known_ids.map(|_| true),

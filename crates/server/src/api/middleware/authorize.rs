@@ -171,9 +171,10 @@ impl Door {
         let Some(token) = token_of_metadata(metadata) else {
             return self.core.access.identify(catalog, metadata);
         };
-        let host = &self.core.host;
-        let format = host.protocol().format();
-        self.tokens.verify(catalog, token, host.corrected_wall(), format).await.map(Caller::Granted)
+        self.tokens
+            .verify(catalog, token, self.core.host.corrected_wall())
+            .await
+            .map(Caller::Granted)
     }
 
     fn check_rate(&self, caller: &Caller, cost: u32) -> Result<(), Failure> {
