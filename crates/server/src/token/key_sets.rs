@@ -219,8 +219,12 @@ impl KeySet {
         let document = document?;
         let keys = SigningKey::all_of(&document)?;
         if !self.is_retired.load(Ordering::Relaxed) {
+            let is_changed = self.store.get(&self.issuer).as_ref() != Some(&document);
             self.store.put(&self.issuer, document, began);
-            self.store.flush().await;
+            // Anyone can cause a fetch, so a later time alone waits for the periodic save.
+            if is_changed {
+                self.store.flush().await;
+            }
         }
         Ok(keys)
     }

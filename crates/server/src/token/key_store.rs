@@ -2,7 +2,8 @@
 //!
 //! Invariant: a fetched set is saved before it is used, so a restart never brings back a key that this
 //! node has seen withdrawn. Of the sets that the nodes hold, the one that was fetched last wins, so a node that
-//! was stopped learns of a withdrawal from the others.
+//! was stopped learns of a withdrawal from the others. That order rests on clocks and on the issuer's caches,
+//! so a node also remembers the keys that it has seen withdrawn, and only the issuer can bring one back.
 //!
 //! Not here: when stored keys are used (`key_sets`), the file and the peer calls (`node::issuer_keys`).
 
@@ -15,6 +16,11 @@ use anchorhold_model::catalog::Issuer;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::auth;
+
+/// Withdrawn keys that are remembered of one issuer, at most.
+const WITHDRAWN_MAX: usize = 100;
 
 /// Replaces what is on disk, and returns whether it has.
 type Save = Box<dyn Fn(&[Arc<StoredKeySet>]) -> bool + Send + Sync>;
@@ -39,11 +45,27 @@ pub(crate) struct StoredKeySet {
     jwks_url: Option<String>,
     ca_pem: Option<String>,
     document: Value,
-    /// When a node last fetched it. A later time alone is not worth a save.
+    /// When a node last fetched it.
     fetch_time: Timestamp,
+    /// The digests of the keys that this node's earlier sets had and this one lacks, newest first.
+    #[serde(default)]
+    withdrawn: Vec<[u8; 32]>,
 }
 
 impl StoredKeySet {
+    /// A digest of each key's modulus or point: an issuer may reuse a key's id.
+    fn key_digests(&self) -> Vec<[u8; 32]> {
+        let keys = self.document["keys"].as_array().into_iter().flatten();
+        keys.filter_map(|key| key["n"].as_str().or(key["x"].as_str()))
+            .map(|number| auth::digest(number.as_bytes()))
+            .collect()
+    }
+
+    fn supersedes(&self, own: &Self) -> bool {
+        own.fetch_time < self.fetch_time
+            && !self.key_digests().iter().any(|key| own.withdrawn.contains(key))
+    }
+
     fn is_of(&self, issuer: &Issuer) -> bool {
         self.url == issuer.url && self.audience == issuer.audience
     }
@@ -76,7 +98,15 @@ impl KeyStore {
     /// Takes what this node has fetched, whatever the time of the set that it replaces.
     pub(super) fn put(&self, issuer: &Issuer, document: Value, fetch_time: Timestamp) {
         let Issuer { url, audience, jwks_url, ca_pem, .. } = issuer.clone();
-        let set = StoredKeySet { url, audience, jwks_url, ca_pem, document, fetch_time };
+        let set = StoredKeySet {
+            url,
+            audience,
+            jwks_url,
+            ca_pem,
+            document,
+            fetch_time,
+            withdrawn: Vec::new(),
+        };
         self.replace(&mut self.sets.lock(), issuer, set);
     }
 
@@ -93,16 +123,20 @@ impl KeyStore {
     fn import(&self, issuer: &Issuer, json: &str) {
         let Ok(set) = serde_json::from_str::<StoredKeySet>(json) else { return };
         let mut sets = self.sets.lock();
-        let own = sets.iter().find(|own| own.fits(issuer)).map(|own| own.fetch_time);
-        if set.fits(issuer) && own < Some(set.fetch_time) {
+        let own = sets.iter().find(|own| own.fits(issuer));
+        if set.fits(issuer) && own.is_none_or(|own| set.supersedes(own)) {
             self.replace(&mut sets, issuer, set);
         }
     }
 
-    fn replace(&self, sets: &mut Vec<Arc<StoredKeySet>>, issuer: &Issuer, set: StoredKeySet) {
-        if !sets.iter().any(|own| own.fits(issuer) && own.document == set.document) {
-            self.is_dirty.store(true, Ordering::SeqCst);
+    fn replace(&self, sets: &mut Vec<Arc<StoredKeySet>>, issuer: &Issuer, mut set: StoredKeySet) {
+        if let Some(own) = sets.iter().find(|own| own.fits(issuer)) {
+            let published = set.key_digests();
+            let seen = own.key_digests().into_iter().chain(own.withdrawn.iter().copied());
+            set.withdrawn =
+                seen.filter(|key| !published.contains(key)).take(WITHDRAWN_MAX).collect();
         }
+        self.is_dirty.store(true, Ordering::SeqCst);
         sets.retain(|own| !own.is_of(issuer));
         sets.push(Arc::new(set));
     }

@@ -1,3 +1,4 @@
+use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_model::catalog::{AccessRole, Issuer};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
@@ -5,6 +6,7 @@ use jsonwebtoken::{Algorithm, DecodingKey};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
+use super::key_store::{KeyStore, StoredKeySet};
 use super::signing_key::SigningKey;
 use super::*;
 
@@ -234,5 +236,59 @@ fn ed25519_is_a_name_of_eddsa_and_an_unsupported_algorithm_is_named() {
         (json!(["alg"]), "no JWT"),
     ] {
         assert!(rejection(header, "id", Some("app")).unwrap().contains(words), "{words}");
+    }
+}
+
+/// The points of a key set, and the time of its fetch.
+type Fetch = (&'static [&'static str], u64);
+
+fn key_set(points: &[&str]) -> Value {
+    let keys: Vec<Value> = points.iter().map(|point| json!({"x": point})).collect();
+    json!({"keys": keys})
+}
+
+/// A store that loads from and saves to `disk`, and whose only peer answers with `export`.
+fn open_store(disk: &Arc<Mutex<String>>, export: &str) -> KeyStore {
+    let (store, disk, export) = (KeyStore::default(), Arc::clone(disk), export.to_owned());
+    let sets: Vec<Arc<StoredKeySet>> = serde_json::from_str(disk.lock().as_str()).unwrap();
+    let save = move |sets: &[Arc<StoredKeySet>]| {
+        *disk.lock() = serde_json::to_string(sets).unwrap();
+        true
+    };
+    let ask = move |_: &Issuer| -> BoxFuture<'static, Vec<String>> {
+        Box::pin(std::future::ready(vec![export.clone()]))
+    };
+    store.open(sets, Box::new(save), Box::new(ask));
+    store
+}
+
+/// The set of a node that has made these fetches, has restarted, and has asked its peer.
+async fn set_after_restart(own: &[Fetch], of_peer: Fetch) -> Value {
+    let (issuer, peer) = (issuer("role"), KeyStore::default());
+    peer.put(&issuer, key_set(of_peer.0), Timestamp(of_peer.1));
+    let export = peer.export(&issuer.url, &issuer.audience).unwrap();
+    let disk = Arc::new(Mutex::new("[]".to_owned()));
+    let store = open_store(&disk, &export);
+    for &(points, time) in own {
+        store.put(&issuer, key_set(points), Timestamp(time));
+        store.flush().await;
+    }
+    let store = open_store(&disk, &export);
+    store.update_from_peers(&issuer).await;
+    store.get(&issuer).unwrap()
+}
+
+#[tokio::test]
+async fn a_restarted_node_takes_no_withdrawn_key_from_a_peer() {
+    const A: &[&str] = &["a"];
+    const B: &[&str] = &["b"];
+    const BOTH: &[&str] = &["a", "b"];
+    for (what, own, of_peer, expected) in [
+        ("the peer's clock is ahead", vec![(A, 1), (B, 2), (B, 3)], (A, 9), B),
+        ("only the peer has seen the key", vec![(A, 1), (A, 3)], (BOTH, 2), A),
+        ("the peer has seen a rotation", vec![(A, 1)], (B, 2), B),
+        ("the issuer has brought a key back", vec![(A, 1), (B, 2), (BOTH, 3)], (A, 4), A),
+    ] {
+        assert_eq!(set_after_restart(&own, of_peer).await, key_set(expected), "{what}");
     }
 }
