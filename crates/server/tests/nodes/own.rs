@@ -113,15 +113,18 @@ async fn the_own_rule_and_role_maps_wait_for_finalization_and_reach_every_node_a
         trust(&cluster, node).await.unwrap();
     }
     restore(&cluster, &issuer("restored")).await.unwrap();
+    // New issuers reject bound tokens. One from a backup without that rule does not.
+    let as_stored =
+        |it: admin_v1::Issuer| admin_v1::Issuer { reject_bound_tokens: Some(true), ..it };
     for node in 0..2 {
         let accounts = backed_up(&cluster, node).await;
         assert!(accounts.iter().all(|account| account.issuers.is_empty()));
-        assert_eq!(accounts[0].own_issuers, [issuer("0"), issuer("1")]);
+        assert_eq!(accounts[0].own_issuers, [issuer("0"), issuer("1")].map(as_stored));
         assert_eq!(accounts[1].own_issuers, [issuer("restored")]);
     }
     for node in 0..2 {
         map(&cluster, node).await.unwrap();
-        assert_eq!(backed_up(&cluster, node).await[0].issuers, std::slice::from_ref(&mapped));
+        assert_eq!(backed_up(&cluster, node).await[0].issuers, [as_stored(mapped.clone())]);
     }
     closing.abort();
     cluster.stop_all().await;
