@@ -162,6 +162,12 @@ pub struct Resources {
     /// The part of the memory that holds decoded landmark maps.
     #[serde(default)]
     pub map_cache_bytes: u64,
+    /// Shards of which it has a replica.
+    #[serde(default)]
+    pub shards: u64,
+    /// Seconds since 1970 before which its deleted data is purged; 0 before the first purge.
+    #[serde(default)]
+    pub purged_before_s: u64,
 }
 
 /// A node's log before and after a power cut.

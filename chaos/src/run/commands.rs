@@ -10,6 +10,7 @@ mod canary;
 mod catch_up;
 mod check;
 mod decommission;
+mod erasure;
 mod failover;
 mod flood;
 mod old_nodes;
@@ -46,6 +47,7 @@ pub(super) struct Commands {
     canaries: Vec<Canary>,
     aliases: Option<AliasAccount>,
     flood_account: Option<FloodAccount>,
+    erasure_account: Option<Client>,
 }
 
 /// How long one call of an administrator may take, retries included.
@@ -62,6 +64,7 @@ impl Commands {
             canaries: Vec::new(),
             aliases: None,
             flood_account: None,
+            erasure_account: None,
         }
     }
 
@@ -118,6 +121,7 @@ impl Commands {
                 self.accounts.push((region, client));
             }
             CommandKind::MoveAliases { region } => self.move_aliases(&region).await?,
+            CommandKind::EraseUser { region } => self.erase_user(&region, longest).await?,
             CommandKind::CheckAliases {} => self.check_aliases().await?,
             CommandKind::Flood { writers, batch, for_s } => {
                 self.flood(writers, batch, for_s).await?
@@ -156,6 +160,14 @@ impl Commands {
         };
         let (size, lasts) = ((writers, batch.unwrap_or(1)), Duration::from_secs(for_s.into()));
         self.flood_account.insert(account).flood(&self.run, size, lasts, &mut self.rng).await
+    }
+
+    async fn erase_user(&mut self, region: &str, longest: Duration) -> anyhow::Result<()> {
+        let owner = match self.erasure_account.take() {
+            Some(owner) => owner,
+            None => new_account(&self.run, region, &mut self.rng).await?.0,
+        };
+        erasure::run(self.erasure_account.insert(owner), &mut self.rng, longest).await
     }
 
     async fn check_aliases(&mut self) -> anyhow::Result<()> {

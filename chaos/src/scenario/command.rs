@@ -104,6 +104,11 @@ pub enum CommandKind {
     },
     /// Looks every anchor of that account up by its alias.
     CheckAliases {},
+    /// Gives a new user anchors with maps in an account of its own, and erases the user.
+    EraseUser {
+        /// The region in which the first such command creates the account.
+        region: String,
+    },
     /// Waits while the phase's faults are still on.
     Wait {
         /// What for.
@@ -196,6 +201,7 @@ impl CommandKind {
             | Self::RefusedFailover { region }
             | Self::CreateAccount { region }
             | Self::MoveAliases { region }
+            | Self::EraseUser { region }
             | Self::Check(Expectation::PairCatchesUp { region, .. })
             | Self::PlantCanary { region } => vec![region],
             Self::Pair { region, pair: other } | Self::Switchover { region, to: other, .. } => {
@@ -269,6 +275,7 @@ impl fmt::Display for CommandKind {
             Self::PlantCanary { region } => write!(f, "plant_canary in {region}"),
             Self::SearchCanaries {} => f.write_str("search_canaries"),
             Self::MoveAliases { region } => write!(f, "move_aliases in {region}"),
+            Self::EraseUser { region } => write!(f, "erase_user in {region}"),
             Self::CheckAliases {} => f.write_str("check_aliases"),
             Self::Wait { until } => write!(f, "wait until {until}"),
             Self::Upgrade { nodes } if nodes.is_empty() => f.write_str("upgrade"),

@@ -271,3 +271,19 @@ fn mistakes_in_checks_are_pointed_at() {
         check_error(&format!("[[phase]]\nname = \"p\"\nfor_s = 1\n{command}\n"), "7:12", words);
     }
 }
+
+#[test]
+fn the_soak_has_erasures_and_links_that_half_work_also_without_hooks() {
+    let (mut soak, _) = Scenario::load("soak").unwrap();
+    assert_eq!(soak.leave_out_hooks(), ["disks-and-clocks"]);
+    assert!(!soak.needs_hooks());
+    assert!(soak.commands().any(|kind| matches!(kind, CommandKind::EraseUser { .. })));
+    let (spared, mut drawn) = (soak.spared_node().unwrap(), Vec::new());
+    for phase in &soak.phases {
+        drawn.extend((0..40).flat_map(|round| soak.faults(phase, round, 1)));
+    }
+    assert!(drawn.iter().all(|fault| fault.target.named_node() != Some(spared.as_str())));
+    for kind in swarm::ONLY_IF_NAMED.iter().filter(|kind| **kind != FaultKind::CrashAt) {
+        assert!(drawn.iter().any(|fault| fault.kind == *kind), "{kind:?}");
+    }
+}

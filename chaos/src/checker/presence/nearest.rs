@@ -89,8 +89,12 @@ fn check_misses(
     let farthest = asked.rows.last().filter(|_| is_full);
     let within_m = farthest.map_or(f64::INFINITY, |row| row.distance_m - TOLERANCE_M);
     for (id, life) in lives.acknowledged() {
+        // First, because most anchors of a long run are not there, and a distance costs far more.
+        if !life.must_be_there(asked.during) {
+            continue;
+        }
         let away_m = distance(from, ecef_m(life.position));
-        if away_m < within_m && !found.contains(&id) && life.must_be_there(asked.during) {
+        if away_m < within_m && !found.contains(&id) {
             findings.violate(
                 Invariant::NearestExact,
                 || format!("an answer leaves out anchor {}, {away_m:.3} m away, where the farthest one in it is {:.3} m away", id_text(id), asked.rows.last().map_or(0.0, |row| row.distance_m)),
