@@ -12,7 +12,8 @@ use crate::format::types::{Vote, log_id};
 use crate::format::wire::{self, AppendMessage, MessageKind};
 use crate::health::liveness::Delays;
 use crate::host::{failover, initial_snapshot, membership, recovery};
-use crate::replica::network;
+use crate::replica::{map_fetch, network};
+use crate::transport::CallKind;
 use crate::transport::call::PeerCall;
 use crate::worker::lift_fence::pair;
 use crate::worker::{health_check, leader_poll};
@@ -79,6 +80,26 @@ fn a_recorded_append_keeps_its_bytes() {
     assert_eq!(request.leader_commit, Some(log_id(2, 2)));
     assert!(request.entries.iter().map(|entry| entry.log_id.index).eq(4..7));
     assert_eq!(append.encode(), bytes);
+}
+
+/// As 0.6.0 sends it. The response is the map's bare content, so this is no [`PeerCall`].
+#[test]
+fn a_recorded_map_fetch_keeps_its_bytes() {
+    let bytes = from_hex(
+        "707172737475767778797a7b7c7d7e7f808182838485868788898a8b8c8d8e8f80ea30f8acd19101",
+    );
+    let file = map_fetch::decode_call(&bytes).unwrap();
+    assert!(file.hash.0.into_iter().eq(0x70_u8..0x90));
+    assert_eq!((file.bytes, file.crc), (800_000, 0x1234_5678));
+    assert_eq!(map_fetch::encode_call(&file), bytes);
+    assert_eq!(CallKind::FetchMap.number(), 15);
+}
+
+/// A new kind of call needs a sample in this file.
+#[test]
+fn only_recorded_kinds_of_calls_exist() {
+    let numbers: Vec<u32> = (0..256).filter(|it| CallKind::from_number(*it).is_some()).collect();
+    assert_eq!(numbers, [1, 2, 3, 5, 7, 8, 9, 10, 11, 12, 14, 15]);
 }
 
 #[test]

@@ -25,10 +25,19 @@ const FETCHES_MAX: usize = 4;
 /// The fields of a [`MapRef`].
 type FetchCall = ([u8; 32], u32, u32);
 
+pub(crate) fn encode_call(file: &MapRef) -> Bytes {
+    let call: FetchCall = (file.hash.0, file.bytes, file.crc);
+    wire::encode(&call)
+}
+
+pub(crate) fn decode_call(call: &[u8]) -> Result<MapRef, WireError> {
+    let (hash, bytes, crc): FetchCall = wire::decode("a map's name", call)?;
+    Ok(MapRef { hash: MapHash(hash), bytes, crc })
+}
+
 /// Serves a peer's call, within the node's rate for snapshots.
 pub(crate) async fn answer(parts: &NodeParts, call: &[u8]) -> Result<Bytes, WireError> {
-    let (hash, bytes, crc): FetchCall = wire::decode("a map's name", call)?;
-    let file = MapRef { hash: MapHash(hash), bytes, crc };
+    let file = decode_call(call)?;
     if !parts.maps.store.contains(file.hash) {
         return Ok(Bytes::new());
     }
@@ -124,9 +133,8 @@ impl MapFetch<'_> {
 
     /// Returns whether the node had the map, which is stored then.
     async fn ask(self, node: NodeId, file: MapRef) -> Result<bool, String> {
-        let call: FetchCall = (file.hash.0, file.bytes, file.crc);
         let response =
-            self.0.peers.call_bulk(node, CallKind::FetchMap, wire::encode(&call), FETCH_TIMEOUT);
+            self.0.peers.call_bulk(node, CallKind::FetchMap, encode_call(&file), FETCH_TIMEOUT);
         let content = response.await.map_err(|error| error.to_string())?;
         if content.is_empty() {
             Ok(false)
