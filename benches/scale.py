@@ -5,17 +5,23 @@ Everything listens on loopback, lives in a temporary directory and is ended here
 """
 
 import argparse
+import contextlib
 import pathlib
 import random
+import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
-from common import add_binary_option
+from common import Case, add_binary_option, compare
 from demo import Demo, demo
 
 SEARCHES = 1_000
 PHONES = 10_000
+ZONES = 3
+SHARDS_PER_NODE = 4
+CLIENTS_PER_NODE = 21
 
 
 def write_anchors(path: pathlib.Path, count: int) -> None:
@@ -174,6 +180,36 @@ def tls(options: argparse.Namespace) -> None:
                 bench(cluster, line, note=" over TLS" if flags else "")
 
 
+def cpu_per_call(cluster: Demo, line: str, key: str) -> dict[str, float]:
+    report = cluster.run("bench", *line.split(), key=key)
+    if report["errors"]:
+        sys.exit(f"bench {line}: {report['errors']}")
+    return {
+        "rate": report["requests_per_second"],
+        "busiest_node_cpu_us": report["nodes"]["busiest_cpu_us_per_request"],
+        "cpu_us": report["nodes"]["cpu_us_per_request"],
+    }
+
+
+def nodes(options: argparse.Namespace) -> None:
+    """The busiest node's CPU time for a unary call, on 3 and on 12 nodes in turns."""
+    with contextlib.ExitStack() as started:
+        cases = []
+        for count in [3, 12]:
+            flag = f"--nodes-per-zone={count // ZONES}"
+            cluster = started.enter_context(demo(options.binary, flag))
+            shards, clients = SHARDS_PER_NODE * count, CLIENTS_PER_NODE * count
+            key = cluster.run("account", "create", "load", f"--shards={shards}")["api_key"]
+            calls = {"write": "write", "search": "locate --consistency linearizable"}
+            for name, command in calls.items():
+                line = f"{command} --unary --clients {clients} --duration 5"
+                measure = partial(cpu_per_call, cluster, line, key)
+                # An unmeasured round gives the scheduler time to spread the leaders.
+                measure()
+                cases.append(Case(f"a {name}, {count} nodes", clients, measure))
+        compare(cases, rounds=3)
+
+
 PARTS: dict[str, Callable[[argparse.Namespace], None]] = {
     "import": imports,
     "search": searches_and_backup,
@@ -184,6 +220,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], None]] = {
     "watch": watch,
     "maps": maps,
     "tls": tls,
+    "nodes": nodes,
 }
 
 
