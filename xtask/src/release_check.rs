@@ -16,7 +16,7 @@ pub(crate) const USAGE: &str = "usage: cargo xtask release-check [OPTION...] [PA
 
   figures    the benchmarks; benches/README.md says what they need. Leave the machine idle
   scenarios  one round of every fault scenario. Leave the machine idle
-  soak       an hour of random faults
+  soak       two and a half hours of random faults; a release build leaves out disks and clocks
   long       .ci/run with the long tier
 
   --seed N             the seed of the scenarios; without it, a random one
@@ -32,6 +32,7 @@ const PARTS: [&str; 4] = ["figures", "scenarios", "soak", "long"];
 /// The binaries: what a scenario can do with the first, it does.
 const RELEASE: &str = "target/release/anchorhold";
 const WITH_HOOKS: &str = "target/chaos/anchorhold";
+const SOAK_MINUTES: &str = "150";
 
 /// What names the real captures and the weights. Without them tests would pass that measured nothing.
 const INPUTS: [&str; 6] = [
@@ -44,22 +45,35 @@ const INPUTS: [&str; 6] = [
 ];
 
 /// Arguments of cargo that build other programs of [`FIGURES`], and text of the steps that use them.
-const BUILDS: [(&str, &[&str]); 2] = [
+const BUILDS: [(&str, &[&str]); 3] = [
     ("build --release --locked --manifest-path benches/etcd-writes/Cargo.toml", &["write_peers"]),
     (
         "build --release --locked --features benchmarks --examples \
          -p anchorhold-localization -p anchorhold-mapping -p anchorhold-photos",
         &["resolve_peers", "/examples/"],
     ),
+    (
+        "rustc --locked --package anchorhold-device-ffi --profile device --crate-type cdylib",
+        &["device.py"],
+    ),
 ];
 
 /// The commands of the part `figures`. `BINARY` is the release build, and a word that starts with
 /// `$` begins with one of [`INPUTS`].
-const FIGURES: [&str; 17] = [
+const FIGURES: [&str; 32] = [
     "benches/write_peers.py --binary BINARY --seconds 2",
     "benches/locate_peers.py --binary BINARY",
     "benches/locate_peers.py --binary BINARY --layout mixed --rounds 0",
-    "benches/scale.py --binary BINARY",
+    "benches/scale.py --binary BINARY --only import",
+    "benches/scale.py --binary BINARY --only search",
+    "benches/scale.py --binary BINARY --only hidden",
+    "benches/scale.py --binary BINARY --only phones",
+    "benches/scale.py --binary BINARY --only accounts",
+    "benches/scale.py --binary BINARY --only crowd",
+    "benches/scale.py --binary BINARY --only watch",
+    "benches/scale.py --binary BINARY --only maps",
+    "benches/scale.py --binary BINARY --only tls",
+    "benches/scale.py --binary BINARY --only nodes",
     "benches/node_recovery.py --binary BINARY",
     "benches/node_recovery.py --binary BINARY --anchors 10000000 --shards 64",
     "benches/memory.py --binary BINARY --anchors 200000",
@@ -72,19 +86,28 @@ const FIGURES: [&str; 17] = [
     "target/release/examples/aliked_speed $ANCHORHOLD_TEST_WEIGHTS",
     "BINARY plan simulate --nodes 90 --shards 90000 \
      --event kill-zone,return-zone,fail-rack,add-nodes",
+    "BINARY chaos idle",
     ".ci/check-clients phone_cost",
+    ".ci/check-device",
+    "benches/device.py target/device/libanchorhold_device_ffi.so target/ci/anchorhold-device.wasm",
+    "cargo test --workspace --locked --lib -- --nocapture wallpaper memory_follows",
+    "cargo test --workspace --locked --test black_box -- --ignored --nocapture growth::one_node_keeps_4000",
+    "cargo test --workspace --locked --test black_box -- --ignored --nocapture growth::three_nodes",
     "cargo test --workspace --locked --test black_box -- --ignored --skip among_256_maps --nocapture real_photos arkit revisit",
 ];
 
-/// The scenarios of the part `figures`, with their rounds.
-const MEASURED_SCENARIOS: [(&str, &str); 7] = [
-    ("leader-loss", "3"),
-    ("zone-heal", "3"),
-    ("zone-loss-overload", "1"),
-    ("failback-under-load", "3"),
-    ("region-loss", "3"),
-    ("region-loss-200", "1"),
-    ("region-heal", "3"),
+/// The scenarios of the part `figures`, with their flags.
+const MEASURED_SCENARIOS: [(&str, &str); 10] = [
+    ("leader-loss", "--rounds 3"),
+    ("zone-heal", "--rounds 3"),
+    ("zone-loss-overload", "--rounds 1"),
+    ("failback-under-load", "--rounds 3"),
+    ("region-loss", "--rounds 3"),
+    ("region-loss-200", "--rounds 1"),
+    ("region-heal", "--rounds 3"),
+    ("narrow-link", "--rounds 1"),
+    ("large-packets", "--rounds 1 --driver netns"),
+    ("dead-connections", "--rounds 1"),
 ];
 
 /// The flags.
@@ -135,9 +158,11 @@ impl Options {
         is_named && !self.skips(step)
     }
 
-    /// The commands that take `BINARY` make their own data.
+    /// The commands that take `BINARY`, and the tests of growth, make their own data.
     fn needs_inputs(&self) -> bool {
-        let reads_inputs = |line: &&str| self.selects(line) && !line.contains("BINARY");
+        let reads_inputs = |line: &&str| {
+            self.selects(line) && !line.contains("BINARY") && !line.contains("growth::")
+        };
         self.includes("figures") && FIGURES.iter().any(reads_inputs)
     }
 
@@ -184,17 +209,18 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             steps.run(line, || command(root, words[0], &words[1..], &environment));
         }
-        for (scenario, rounds) in MEASURED_SCENARIOS {
+        for (scenario, flags) in MEASURED_SCENARIOS {
             let name = format!("{scenario}-figures");
-            steps.run(&name, || runs.measure(scenario, &name, rounds));
+            steps.run(&name, || runs.measure(scenario, &name, flags));
         }
+        steps.run("busy-figures", || runs.busy());
     }
     if options.includes("scenarios") {
         runs.scenarios(&mut steps)?;
     }
     if options.includes("soak") {
-        let name = "soak-hour";
-        steps.run(name, || runs.one(runs.with_hooks, "soak", name, &["--minutes", "60"]));
+        let name = "soak-long";
+        steps.run(name, || runs.one(runs.with_hooks, "soak", name, &["--minutes", SOAK_MINUTES]));
     }
     if options.includes("long") {
         steps.run("long tier", || command(root, ".ci/run", &[], &[("ANCHORHOLD_LONG", "1")]));
@@ -297,12 +323,20 @@ impl Runs<'_> {
     }
 
     /// Runs a scenario on the release build, and prints its figures even if it fails.
-    fn measure(&self, scenario: &str, name: &str, rounds: &str) -> anyhow::Result<Done> {
-        let outcome = self.one(self.release, scenario, name, &["--rounds", rounds]);
+    fn measure(&self, scenario: &str, name: &str, flags: &str) -> anyhow::Result<Done> {
+        let outcome = self.one(self.release, scenario, name, &Vec::from_iter(flags.split(' ')));
         let path = self.root.join(&self.directory).join(name).join("report.json");
         let report = std::fs::read(&path).with_context(|| format!("no {}", path.display()))?;
         println!("{}", figure_lines(&serde_json::from_slice(&report)?).join("\n"));
         outcome
+    }
+
+    fn busy(&self) -> anyhow::Result<Done> {
+        let out = format!("{}/busy-figures", self.directory);
+        std::fs::create_dir_all(self.root.join(&self.directory))?;
+        set_aside(&self.root.join(&out))?;
+        let line = ["chaos", "busy", "--accounts", "1000", "--seed", &self.seed, "--out", &out];
+        command(self.root, self.release, &line, &[])
     }
 
     /// As `chaos run --all --rounds 1`, but with the release build wherever no hooks are needed.
@@ -360,14 +394,14 @@ mod tests {
         assert!(options.builds().is_empty() && parse("--only").is_err());
         assert_eq!(parse("").unwrap().builds(), BUILDS.map(|(line, _)| line));
         assert_eq!(parse("--only aliked").unwrap().builds(), [BUILDS[1].0]);
-        assert_eq!(parse("--skip --examples").unwrap().builds(), [BUILDS[0].0]);
+        assert_eq!(parse("--skip --examples").unwrap().builds(), [BUILDS[0].0, BUILDS[2].0]);
     }
 
     #[test]
     fn a_step_is_repeated_with_a_named_binary_and_its_last_run_is_kept() {
         // Outside a workspace, so a build would fail.
         let root = std::env::temp_dir().join(format!("release-check-{}", std::process::id()));
-        let out = root.join("target/release-check/7/soak-hour");
+        let out = root.join("target/release-check/7/soak-long");
         let line = "soak --seed 7 --chaos-binary /bin/echo";
         for attempt in ["first", "second"] {
             std::fs::create_dir_all(out.join(attempt)).unwrap();
@@ -387,7 +421,7 @@ mod tests {
             assert!(INPUTS.contains(&name), "{name}");
         }
         assert!(parse("--only resolve_peers").unwrap().needs_inputs());
-        assert!(!parse("--only locate_peers").unwrap().needs_inputs());
+        assert!(!parse("--only locate_peers --only growth").unwrap().needs_inputs());
         assert_eq!(expand("$CARGO_PKG_NAME/lund", "/a"), "xtask/lund");
         assert_eq!(expand("a/b", "/a"), "a/b");
         assert_eq!(expand("BINARY", "/a b"), "/a b");
