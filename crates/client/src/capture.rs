@@ -3,12 +3,17 @@
 //! Invariant: the frames fit one request to build a map, also as raw pixels in JSON. Only JPEG files of over
 //! 780 kB each can exceed that. The other SDKs have the same rules, which `sdk/traces` specifies.
 
+mod motion;
+
+use std::time::Duration;
+
 use anchorhold_proto::limits::{BUILD_FRAMES_MAX, BUILD_KEYPOINTS_MAX, IMAGE_SIDE_PX_MIN};
 use bytes::Bytes;
 use nalgebra::{Isometry3, Point3, Vector3};
 
 use crate::frame::{has_one_focal_length, is_near, isometry, shrink_frame};
 use crate::{Axes, v1};
+use motion::Motion;
 
 /// Seen from the anchor, the frames of the arc are at least this far apart.
 const STEP_DEG: f64 = 3.0;
@@ -20,6 +25,8 @@ const SURROUNDINGS_STEP_M: f64 = 0.15;
 const SURROUNDINGS_STEP_DEG: f64 = 10.0;
 const SURROUNDINGS_MAX: usize = BUILD_FRAMES_MAX - ARC_FRAMES_MAX;
 const SURROUNDINGS_ENOUGH: usize = 24;
+/// Until the anchor is placed, tracked frames are this far apart: most users never host.
+const UNPLACED_INTERVAL: Duration = Duration::from_millis(350);
 /// In Base64, this leaves 110 kB of a message for the poses and the anchor.
 const BYTES_MAX: usize = 12_500_000;
 /// What a keypoint's coordinates count towards that: JSON has them as text.
@@ -60,6 +67,21 @@ pub struct Capture {
     is_in_view: bool,
     /// Whether a frame of the surroundings was dropped for lack of space.
     is_full: bool,
+    stage: CaptureStage,
+    motion: Motion,
+    interruptions: u32,
+    /// The time that `track` got last, and what that was at the last kept frame.
+    time: Option<Duration>,
+    kept_time: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CaptureStage {
+    Open,
+    /// An interruption has dropped the anchor.
+    NeedsRescan,
+    /// An interruption came after the arc was complete.
+    Ended,
 }
 
 #[derive(Clone, Debug)]
@@ -82,6 +104,11 @@ impl Capture {
             camera: v1::Camera { model, width: 2, height: 2, params, ..Default::default() },
             is_in_view: false,
             is_full: false,
+            stage: CaptureStage::Open,
+            motion: Motion::default(),
+            interruptions: 0,
+            time: None,
+            kept_time: None,
         }
     }
 
@@ -96,6 +123,10 @@ impl Capture {
     /// Sets where the user put the anchor. If it is moved, frames that no longer fit its arc become
     /// surroundings.
     pub fn place(&mut self, at: v1::RigidTransform) {
+        if self.stage == CaptureStage::Ended {
+            self.clear();
+        }
+        self.stage = CaptureStage::Open;
         self.at = Some(isometry(at).translation.vector.into());
         for mut kept in std::mem::take(&mut self.kept) {
             if kept.direction.is_some() {
@@ -110,11 +141,52 @@ impl Capture {
         self.trim();
     }
 
+    /// Call it for every frame of a live session, before [`Capture::wants`], with the frame's time on a
+    /// steady clock. It calls [`Capture::interrupt`] if the position jumps. Until the anchor is placed,
+    /// it also limits the capture to three frames a second.
+    pub fn track(&mut self, tracking_from_camera: v1::RigidTransform, time: Duration) {
+        self.time = Some(time);
+        let position = isometry(tracking_from_camera).translation.vector;
+        if self.motion.advance(position, time.as_secs_f64()) {
+            self.interrupt();
+        }
+    }
+
+    /// Call it when tracking is lost, because later poses may not fit the earlier ones.
+    ///
+    /// With a complete arc, the capture keeps its frames and takes no more: host them with the pose that
+    /// [`Capture::place`] got. Otherwise it drops its frames and its anchor.
+    pub fn interrupt(&mut self) {
+        self.interruptions = self.interruptions.saturating_add(1);
+        self.motion = Motion::default();
+        if 1.0 <= self.progress() {
+            self.stage = CaptureStage::Ended;
+            return;
+        }
+        if self.at.take().is_some() {
+            self.stage = CaptureStage::NeedsRescan;
+        }
+        self.clear();
+    }
+
+    /// How often it was interrupted. When this grows, refresh the session's resolvers.
+    pub fn interruptions(&self) -> u32 {
+        self.interruptions
+    }
+
+    /// Whether an interruption has dropped the anchor. Ask the user to place it again.
+    pub fn needs_rescan(&self) -> bool {
+        self.stage == CaptureStage::NeedsRescan
+    }
+
     /// Whether [`Capture::add`] would keep a frame with this pose. Ask before acquiring the image.
     pub fn wants(&mut self, tracking_from_camera: v1::RigidTransform) -> bool {
         let pose = isometry(tracking_from_camera);
         let direction = self.direction(&self.camera, &pose);
         self.is_in_view = direction.is_some();
+        if self.is_paused() {
+            return false;
+        }
         direction.is_some_and(|it| self.arc_takes(&it)) || self.surroundings_take(&pose)
     }
 
@@ -133,6 +205,7 @@ impl Capture {
         let frame = reduced(frame, SIDE_PX_MAX, ARC_KEYPOINTS_MAX);
         let frame = if direction.is_some() { frame } else { for_surroundings(frame) };
         self.kept.push(KeptFrame { frame, pose, direction });
+        self.kept_time = self.time;
         let arc = self.arc();
         if ARC_FRAMES_MAX < arc.len() {
             let dropped = least_useful(&arc);
@@ -167,7 +240,21 @@ impl Capture {
     /// Whether the user should walk and look around: it has fewer than 24 frames of the surroundings, and
     /// takes more.
     pub fn needs_surroundings(&self) -> bool {
-        !self.is_full && self.surroundings() < SURROUNDINGS_ENOUGH.min(self.surroundings_max)
+        self.stage != CaptureStage::Ended
+            && !self.is_full
+            && self.surroundings() < SURROUNDINGS_ENOUGH.min(self.surroundings_max)
+    }
+
+    fn clear(&mut self) {
+        self.kept.clear();
+        self.is_full = false;
+        self.is_in_view = false;
+    }
+
+    fn is_paused(&self) -> bool {
+        let waited = self.time.zip(self.kept_time).and_then(|(now, kept)| now.checked_sub(kept));
+        let is_early = self.at.is_none() && waited.is_some_and(|it| it < UNPLACED_INTERVAL);
+        is_early || self.stage == CaptureStage::Ended
     }
 
     fn arc(&self) -> Vec<Vector3<f64>> {

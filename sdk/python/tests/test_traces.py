@@ -87,15 +87,19 @@ class Traces(unittest.TestCase):
         self.check("track", run)
 
     def test_capture(self) -> None:
-        capture, frame, mm, deg = ah.Capture(), None, 0, 0
+        capture, frame, mm, deg, ms = ah.Capture(), None, 0, 0, 0
 
         def run(step: Step) -> list[object]:
-            nonlocal capture, frame, mm, deg
+            nonlocal capture, frame, mm, deg, ms
             if "new" in step:
                 capture = ah.Capture(axes="opengl", surroundings="surroundings" in step)
                 frame, mm, deg = blank_frame(step), 0, 0
             if "place" in step:
                 capture.place(pose(step["mm"], ahead_mm=step["ahead_mm"]))
+            if "interrupt" in step:
+                capture.interrupt()
+            if "state" in step:
+                return [capture.interruptions, capture.needs_rescan]
             if "list" in step:
                 return [
                     f"{1000 * it.tracking_from_camera.position[0]:.0f}:{it.camera.width}"
@@ -104,6 +108,9 @@ class Traces(unittest.TestCase):
             marks = ""
             for _ in range(step["frames"]):
                 mm, deg = mm + step["mm"], deg + step["deg"]
+                if "ms" in step:
+                    ms += step["ms"]
+                    capture.track(pose(mm, deg), ms / 1000)
                 marks += ".x"[capture.add(replace(frame, tracking_from_camera=pose(mm, deg)))]
             count, progress = len(capture.frames), round(1000 * capture.progress)
             return [f"[{marks}]", count, progress, capture.hint, capture.needs_surroundings]

@@ -1,6 +1,7 @@
 //! Checks the outputs in `sdk/traces`, which the other SDKs replay. `UPDATE_EXPECT=1` writes them.
 
 use std::path::Path;
+use std::time::Duration;
 
 use nalgebra::{Isometry3, Vector3};
 
@@ -124,7 +125,7 @@ fn track_follows_its_trace() {
 #[test]
 fn capture_follows_its_trace() {
     let (mut capture, mut mm, mut deg) = (Capture::new(Axes::OpenGl), 0, 0);
-    let mut frame = v1::Observation::default();
+    let (mut frame, mut time) = (v1::Observation::default(), Duration::ZERO);
     check("capture", |step| {
         if step.has("new") {
             let new = Capture::new(Axes::OpenGl);
@@ -133,6 +134,10 @@ fn capture_follows_its_trace() {
         } else if step.has("place") {
             let [x, ahead] = ["mm", "ahead_mm"].map(|it| thousandths(step.integer(it)));
             capture.place(transform(&Isometry3::translation(x, 0.0, -ahead)));
+        } else if step.has("interrupt") {
+            capture.interrupt();
+        } else if step.has("state") {
+            return vec![format!("{} {}", capture.interruptions(), capture.needs_rescan())];
         } else if step.has("list") {
             let describe = |it: v1::Observation| {
                 let x = isometry(it.tracking_from_camera.unwrap()).translation.x;
@@ -144,6 +149,10 @@ fn capture_follows_its_trace() {
         for _ in 0..step.count("frames") {
             (mm, deg) = (mm + step.integer("mm"), deg + step.integer("deg"));
             frame.tracking_from_camera = Some(transform(&pose(mm, deg)));
+            if 0 < step.count("ms") {
+                time += Duration::from_millis(u64::from(step.count("ms")));
+                capture.track(transform(&pose(mm, deg)), time);
+            }
             marks.push(if capture.add(frame.clone()) { 'x' } else { '.' });
         }
         let (count, progress) = (capture.frames().len(), 1_000.0 * capture.progress());

@@ -13,6 +13,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from anchorhold import _check, _hosting, _recording, _rigid
 from anchorhold._hosting import Axes, Frame
 from anchorhold._localization import Array, Camera, Transform
+from anchorhold._motion import Motion
 from anchorhold._rigid import Vector
 from anchorhold._schedule import is_near
 
@@ -28,6 +29,8 @@ _SURROUNDINGS_STEP_M = 0.15
 _SURROUNDINGS_STEP_DEG = 10
 _SURROUNDINGS_MAX = 48
 _SURROUNDINGS_ENOUGH = 24
+# Until the anchor is placed, tracked frames are this far apart: most users never host.
+_UNPLACED_INTERVAL_S = 0.35
 # In Base64, this leaves 110 kB of a message for the poses and the anchor.
 _BYTES_MAX = 12_500_000
 # What a keypoint with its descriptor counts towards that.
@@ -76,6 +79,10 @@ class Capture:
         self._is_in_view = False
         # Whether a frame of the surroundings was dropped for lack of space.
         self._is_full = False
+        self._stage: Literal["open", "needs_rescan", "ended"] = "open"
+        self._motion, self._interruptions = Motion(), 0
+        # The time that `track` got last, and what that was at the last kept frame.
+        self._time_s = self._kept_time_s = math.nan
 
     @property
     def frames(self) -> list[Frame]:
@@ -102,21 +109,63 @@ class Capture:
         It has fewer than 24 frames of the surroundings, and takes more.
         """
         enough = min(_SURROUNDINGS_ENOUGH, self._surroundings_max)
-        return not self._is_full and len(self._surroundings()) < enough
+        return self._stage != "ended" and not self._is_full and len(self._surroundings()) < enough
+
+    @property
+    def interruptions(self) -> int:
+        """How often it was interrupted. When this grows, refresh the session's resolvers."""
+        return self._interruptions
+
+    @property
+    def needs_rescan(self) -> bool:
+        """Whether an interruption has dropped the anchor. Ask the user to place it again."""
+        return self._stage == "needs_rescan"
 
     def place(self, at: Transform | Array) -> None:
         """Sets or moves the anchor. Frames that no longer fit its arc become surroundings."""
         self._at = _hosting.transform("at", at).position
+        if self._stage == "ended":
+            self._clear()
+        self._stage = "open"
         before, self._kept = self._kept, []
         for kept in before:
             self._kept.append(self._classify(kept.frame) if kept.direction else kept)
         self._trim()
+
+    def track(self, tracking_from_camera: Transform | Array, time_s: float) -> None:
+        """Call it for every frame of a live session, before `wants`, with a steady clock's time.
+
+        It calls `interrupt` if the position jumps. Until the anchor is placed, it also limits the
+        capture to three frames a second.
+        """
+        position = _hosting.transform("tracking_from_camera", tracking_from_camera).position
+        if self._motion.advance(position, time_s):
+            self.interrupt()
+        self._time_s = time_s
+
+    def interrupt(self) -> None:
+        """Call it when tracking is lost, because later poses may not fit the earlier ones.
+
+        With a complete arc, the capture keeps its frames and takes no more: host them with the
+        pose that `place` got. Otherwise it drops its frames and its anchor.
+        """
+        self._interruptions += 1
+        self._motion = Motion()
+        if self.progress == 1:
+            self._stage = "ended"
+            return
+        if self._at is not None:
+            self._at, self._stage = None, "needs_rescan"
+        self._clear()
 
     def wants(self, tracking_from_camera: Transform | Array) -> bool:
         """Whether `add` would keep a frame with this pose."""
         lens = replace(self._lens, tracking_from_camera=tracking_from_camera)
         direction = self._direction(lens)
         self._is_in_view = direction is not None
+        is_early = self._at is None and 0 <= self._time_s - self._kept_time_s < _UNPLACED_INTERVAL_S
+        if is_early or self._stage == "ended":
+            return False
         return self._arc_takes(direction) or self._surroundings_take(_hosting.pose_of(lens))
 
     def add(self, frame: Frame) -> bool:
@@ -132,6 +181,7 @@ class Capture:
             return False
         copied = _with_first_keypoints(_hosting.copy_to_send(frame), _ARC_KEYPOINTS_MAX)
         self._kept.append(self._classify(copied))
+        self._kept_time_s = self._time_s
         if len(arc := self._arc()) > _ARC_FRAMES_MAX:
             dropped = arc[_least_useful(arc)]
             self._kept = [it for it in self._kept if it.direction != dropped]
@@ -141,6 +191,9 @@ class Capture:
     def record(self) -> str:
         """`frames` as the file for `anchorhold localize --session`. It holds the images."""
         return _recording.session_file(self.frames, self._axes)
+
+    def _clear(self) -> None:
+        self._kept, self._is_full, self._is_in_view = [], False, False
 
     def _arc(self) -> list[Vector]:
         return [it.direction for it in self._kept if it.direction]
