@@ -11,7 +11,8 @@ The anchor is hosted from 11 frames of one ARKit capture, and resolved from each
 at 640 and 320 pixels. The contenders take turns frame by frame, and use the same maps, which are in
 memory. Of 256 maps, 255 are the hosted one with its descriptors' cells and its positions shuffled.
 
-Anchorhold runs the node's code without the network, with all tests of the pose and its trust. The
+Anchorhold runs the node's code without the network, with all tests of the pose and its trust.
+Among many maps it ranks by signatures that were computed before, as with a warm cache. The
 peer runs with Anchorhold's contrast threshold, and with OpenCV's default, which finds fewer
 keypoints. It matches by one matrix product, which is faster than OpenCV's matchers. Among many
 maps it ranks by VLAD vectors that were computed before, and stops at the first pose. Linux only.

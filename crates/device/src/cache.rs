@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use anchorhold_localization::{FeatureKind, Gravity, MapSample, PreparedMap};
+use anchorhold_localization::{FeatureKind, Gravity, PreparedMap};
 use anchorhold_model::{Anchor, AnchorId, FeatureMap, FeatureMapSummary, Timestamp};
 use anchorhold_proto::convert::{anchor_from_wire, anchor_to_wire};
 use anchorhold_proto::limits::{LANDMARK_MAP_FORMAT, LOCALIZE_CANDIDATES_MAX};
@@ -21,6 +21,7 @@ use prost::Message as _;
 
 use crate::convert::MapPart;
 use crate::map_state::{MapState, names_of};
+use crate::ranking::MapSketch;
 
 /// How every key begins that a device puts into the app's store.
 pub const KEY_PREFIX: &str = "anchorhold-";
@@ -154,7 +155,7 @@ impl Entry {
 
 pub(crate) struct Map {
     pub(crate) map: PreparedMap,
-    pub(crate) sample: MapSample,
+    pub(crate) sketch: MapSketch,
     pub(crate) gravity: Option<Gravity>,
     /// The store has lost it, so it is downloaded again.
     pub(crate) is_lost: bool,
@@ -298,7 +299,7 @@ impl Cache {
                 error.within("feature_map.content")
             })?;
         let map = PreparedMap::new(map);
-        self.maps.insert(sha256, Map { sample: MapSample::of(&map), map, gravity, is_lost: false });
+        self.maps.insert(sha256, Map { sketch: MapSketch::of(&map), map, gravity, is_lost: false });
         Ok(Some(key_of(&sha256)))
     }
 

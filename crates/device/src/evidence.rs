@@ -93,14 +93,14 @@ impl Evidence {
     }
 
     /// Has the maps whose evidence is no accident tried, whatever their rank. `chosen` holds indexes into
-    /// `ids`, ascending.
+    /// `ids`, and gets those that it lacks at its end.
     pub fn add_likely(&self, ids: &[AnchorId], chosen: &mut Vec<(usize, Votes)>) {
         let likely = self.given.iter().filter(|entry| CHANCE_PLACES < entry.places as usize);
         for id in likely.filter_map(|entry| entry.anchor_id.parse::<AnchorId>().ok()) {
             let Some(at) = ids.iter().position(|it| *it == id) else { continue };
-            match chosen.binary_search_by_key(&at, |(at, _)| *at) {
-                Ok(index) => chosen[index].1 = Votes::ALWAYS_TRIED,
-                Err(index) => chosen.insert(index, (at, Votes::ALWAYS_TRIED)),
+            match chosen.iter().position(|(other, _)| *other == at) {
+                Some(index) => chosen[index].1 = Votes::ALWAYS_TRIED,
+                None => chosen.push((at, Votes::ALWAYS_TRIED)),
             }
         }
     }

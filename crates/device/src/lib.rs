@@ -1,6 +1,6 @@
 //! Builds landmark maps and resolves frames in them. A node and a device run this same code.
 //!
-//! Both use [`frame`], [`search`], [`evidence`], [`links`] and [`build`]. A device also has a [`Cache`] of anchors and maps,
+//! Both use [`frame`], [`ranking`], [`search`], [`evidence`], [`links`] and [`build`]. A device also has a [`Cache`] of anchors and maps,
 //! which answers `Localize` as a node would, and a [`Download`] says which calls fill and check it. An [`Engine`]
 //! joins the two, and says which calls keep the cache in the app's store. The SDKs make those calls.
 //!
@@ -13,6 +13,7 @@ pub mod convert;
 pub mod frame;
 pub mod jpeg;
 pub mod search;
+pub mod ranking;
 pub mod evidence;
 pub mod links;
 pub mod build;

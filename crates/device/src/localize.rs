@@ -5,9 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use anchorhold_localization::{
-    Candidate, Depth, LocalizeConfig, PRESELECTED_MIN, Query, Votes, check_tracked_frame,
-};
+use anchorhold_localization::{Candidate, Depth, LocalizeConfig, Query, check_tracked_frame};
 use anchorhold_mapping::is_blank;
 use anchorhold_model::{AccountNumber, Alias, Anchor, AnchorId, Timestamp};
 use anchorhold_proto::convert::{AnchorRef, FilterSpec, LocalizeSpec, Prior, localize_from_wire};
@@ -17,9 +15,12 @@ use anchorhold_proto::{FieldError, v1};
 use crate::cache::{Cache, Entry, Map};
 use crate::convert::observation_from_wire;
 use crate::evidence::Evidence;
+use crate::ranking::RankedSearch;
 use crate::search::{self, blame_blank_image, general_miss, miss};
 use crate::{frame, jpeg, links};
 
+/// A search makes the signatures of about twelve hosted maps.
+const ENCODED_LANDMARKS_MAX: usize = 65_536;
 const ABSENT: &str = "there is no such anchor with a map, or it does not pass the filter";
 
 /// When a frame that gives no trusted pose on the device goes to a node.
@@ -166,7 +167,7 @@ impl Cache {
     }
 }
 
-/// Searches the maps. If that finds nothing, searches those that were not tried by larger samples.
+/// Searches the maps. If that finds nothing, searches those that were not tried more thoroughly.
 fn compare(
     spec: &LocalizeSpec,
     maps: &[(&Anchor, &Map)],
@@ -217,20 +218,20 @@ fn search_once(
     depth: Depth,
 ) -> Option<v1::LocalizeResponse> {
     let config = LocalizeConfig::default();
-    let search = search::begin(query, &config, depth, &|| false);
-    let mut chosen = if maps.len() <= PRESELECTED_MIN {
-        (0..maps.len()).map(|at| (at, Votes::default())).collect()
-    } else {
-        search.preselect(&Vec::from_iter(maps.iter().map(|(_, map)| &map.sample)))?
-    };
-    if let Some(evidence) = evidence {
-        evidence.add_likely(&Vec::from_iter(maps.iter().map(|(it, _)| it.id)), &mut chosen);
-    }
-    let ranked = chosen.into_iter().map(|(at, votes)| {
+    let load = |at: usize| {
         let (anchor, Map { map, gravity, .. }) = maps[at];
-        (anchor, Candidate { map, gravity: *gravity }, votes)
-    });
-    search::run(&search, query, &Vec::from_iter(ranked), evidence, &|| false)
+        Some((anchor, Candidate { map, gravity: *gravity }))
+    };
+    let ranked = RankedSearch {
+        search: &search::begin(query, &config, depth, &|| false),
+        query,
+        should_stop: &|| false,
+        evidence,
+        candidates: &Vec::from_iter(maps.iter().map(|(anchor, map)| (*anchor, &map.sketch))),
+        load: &load,
+        encoded_landmarks_max: ENCODED_LANDMARKS_MAX,
+    };
+    ranked.run()
 }
 
 /// Those that are neither a result nor a miss.

@@ -42,12 +42,23 @@ pub fn run(
     should_stop: &dyn Fn() -> bool,
 ) -> Option<v1::LocalizeResponse> {
     let findings = search.run(&Vec::from_iter(maps.iter().map(|(_, map, votes)| (*map, *votes))));
+    respond(&findings, query, &|at| (maps[at].0, maps[at].1), evidence, should_stop)
+}
+
+/// Judges the findings of a search. `tried` gives the anchor and the map of each index in them.
+pub(crate) fn respond<'m>(
+    findings: &Findings,
+    query: &Query,
+    tried: &dyn Fn(usize) -> (&'m Anchor, Candidate<'m>),
+    evidence: Option<&Evidence>,
+    should_stop: &dyn Fn() -> bool,
+) -> Option<v1::LocalizeResponse> {
     if findings.stopped && findings.found.is_empty() {
         return None;
     }
     // ALIKED also matches places that are only alike, and the limits were chosen for SIFT.
     let evidence = evidence.filter(|_| query.features().feature_kind() == FeatureKind::RootSift);
-    let mut judge = Judge { query, maps, findings: &findings, evidence, updates: Vec::new() };
+    let mut judge = Judge { query, tried, findings, evidence, updates: Vec::new() };
     // Judging the first pose in a map takes tens of milliseconds.
     let in_time =
         findings.found.iter().enumerate().take_while(|(at, _)| *at == 0 || !should_stop());
@@ -58,7 +69,7 @@ pub fn run(
         let may_solve =
             why.fault.is_none() && anchors.len() < Search::RESULTS_MAX && !should_stop();
         let step = may_solve.then(|| judge.carry(*at, None)).flatten().unwrap_or_default();
-        let own = miss_to_wire(maps[*at].0.id, why);
+        let own = miss_to_wire(tried(*at).0.id, why);
         match (step.trusted, step.doubt) {
             (Some(found), _) => anchors.push(judge.to_wire(*at, &found, None)),
             (None, Some(doubt)) => {
@@ -80,22 +91,22 @@ pub fn run(
 }
 
 /// Weighs what a frame gives by itself against what it gives with the frames before it.
-struct Judge<'a> {
+struct Judge<'a, 'm> {
     query: &'a Query,
-    maps: &'a [Ranked<'a>],
+    tried: &'a dyn Fn(usize) -> (&'m Anchor, Candidate<'m>),
     findings: &'a Findings,
     evidence: Option<&'a Evidence>,
     updates: Vec<u8>,
 }
 
-impl Judge<'_> {
+impl Judge<'_, '_> {
     /// The result for a map in which the frame has a pose by itself.
     fn result(&mut self, at: usize, single: &Localization) -> v1::LocalizedAnchor {
         let step = self.carry(at, Some(single));
         if let Some(found) = step.as_ref().and_then(|step| step.trusted.as_ref()) {
             return self.to_wire(at, found, None);
         }
-        let doubt = Trust::of(self.query, self.maps[at].1.map, single).doubt;
+        let doubt = Trust::of(self.query, (self.tried)(at).1.map, single).doubt;
         let doubt = doubt.or_else(|| step.or_else(|| self.step(at, Some(single)))?.doubt);
         self.to_wire(at, single, doubt)
     }
@@ -103,13 +114,13 @@ impl Judge<'_> {
     /// Solves with the request's evidence, if it has any, and notes the update.
     fn carry(&mut self, at: usize, single: Option<&Localization>) -> Option<Step> {
         let step = self.evidence.and_then(|_| self.step(at, single))?;
-        let (anchor, Candidate { map, .. }, _) = self.maps[at];
+        let (anchor, Candidate { map, .. }) = (self.tried)(at);
         self.updates.extend_from_slice(&evidence::update(anchor, map, &step.rays, step.places));
         Some(step)
     }
 
     fn step(&self, at: usize, single: Option<&Localization>) -> Option<Step> {
-        let (anchor, candidate, _) = self.maps[at];
+        let (anchor, candidate) = (self.tried)(at);
         let (_, matches) = self.findings.matches.iter().find(|(tried, _)| *tried == at)?;
         let earlier = self.evidence.map(|it| (it.rays(anchor, candidate.map), it.time_s()));
         let (rays, time_s) = earlier.unwrap_or_default();
@@ -122,7 +133,7 @@ impl Judge<'_> {
         found: &Localization,
         doubt: Option<Doubt>,
     ) -> v1::LocalizedAnchor {
-        let (anchor, Candidate { map, .. }, _) = self.maps[at];
+        let (anchor, Candidate { map, .. }) = (self.tried)(at);
         v1::LocalizedAnchor {
             map_share_in_view: Trust::share_in_view(self.query, map, found),
             trusted: doubt.is_none(),

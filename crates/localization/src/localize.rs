@@ -11,6 +11,7 @@ mod rivals;
 mod mirror;
 mod verify;
 mod rank;
+mod signatures;
 mod search;
 mod among;
 #[cfg(test)]
@@ -33,6 +34,7 @@ pub use miss::Miss;
 pub use rank::{CANDIDATES_MAX, Depth, MapSample, PRESELECTED_MIN, Votes};
 pub use rejection::Rejection;
 pub use search::{Candidate, Findings, Search};
+pub use signatures::MapSignatures;
 
 /// Any map gives a hundred matches that are only mutual, and ruling out a pose among them would take all
 /// rounds. So only those that pass the ratio test add rounds, beyond this many for each needed inlier.

@@ -10,6 +10,7 @@ mod descriptors;
 mod scan;
 mod forest;
 mod cells;
+pub(crate) mod vocabulary;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use crate::features::{DescriptorKind, Features};
 pub(crate) use cells::Cells;
 pub(crate) use descriptors::Descriptors;
 use forest::Forest;
+pub(crate) use scan::vectorized;
 use scan::{CoarseScan, Scan};
 
 /// Above this many RootSIFT descriptors a coarse scan is faster, though it ranks candidates too.

@@ -13,7 +13,7 @@
 
 use anchorhold_localization::{
     Camera, Candidate, Depth, DescriptorKind, Features, Gravity, LandmarkMap, LocalizeConfig,
-    MapSample, PreparedMap, Query, Search, Trust,
+    MapSignatures, PreparedMap, Query, Search, Trust, Votes,
 };
 use anchorhold_mapping::jpeg::Jpeg;
 use anchorhold_mapping::{
@@ -28,6 +28,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The node's limits.
 const HOST_KEYPOINTS_MAX: usize = 2_000;
 const RESOLVE_KEYPOINTS_MAX: usize = 4_000;
+const RANKING_KEYPOINTS_MAX: usize = 1_000;
+const MISSES_MAX: usize = 4;
 const LANDMARKS_MAX: usize = 7_000;
 
 const LANDMARK_BYTES: usize = 12 + 128 + 3;
@@ -44,8 +46,8 @@ fn main() {
         [command, path] if command == "host" => write_map(path, &host(frames)),
         [command, paths @ ..] if command == "resolve" => {
             let maps = Vec::from_iter(paths.iter().map(|path| PreparedMap::new(read_map(path))));
-            let samples = Vec::from_iter(maps.iter().map(MapSample::of));
-            frames.for_each(|frame| println!("{}", resolve(&frame, &maps, &samples)));
+            let signatures = Vec::from_iter(maps.iter().map(MapSignatures::of));
+            frames.for_each(|frame| println!("{}", resolve(&frame, &maps, &signatures)));
         }
         _ => panic!("usage: resolve_frames host MAP | resolve_frames resolve MAP..."),
     }
@@ -82,11 +84,11 @@ fn host(frames: impl Iterator<Item = Frame>) -> LandmarkMap {
 }
 
 /// The frame's line of output.
-fn resolve(frame: &Frame, maps: &[PreparedMap], samples: &[MapSample]) -> String {
+fn resolve(frame: &Frame, maps: &[PreparedMap], signatures: &[MapSignatures]) -> String {
     let (pixels, decode_ms) = timed(|| frame.pixels());
     let (features, sift_ms) = timed(|| frame.features(&pixels, RESOLVE_KEYPOINTS_MAX));
     let mut line = format!("{} {decode_ms} {sift_ms}", features.len());
-    let (trusted, rest_ms) = timed(|| trusted_pose(frame, features, maps, samples));
+    let (trusted, rest_ms) = timed(|| trusted_pose(frame, features, maps, signatures));
     line += &format!(" {rest_ms}");
     if let Some((map, pose)) = trusted {
         line += &format!(" {map}");
@@ -99,20 +101,24 @@ fn trusted_pose(
     frame: &Frame,
     features: Features,
     maps: &[PreparedMap],
-    samples: &[MapSample],
+    signatures: &[MapSignatures],
 ) -> Option<(usize, Isometry3<f64>)> {
     let down = -Vector3::y();
     let in_camera = Gravity::new(frame.pose.inverse_transform_vector(&down).into()).ok();
     let query = Query::new(features, frame.camera.clone(), 0.0, in_camera).unwrap();
     let (query, config) = (query.tracked(Some(frame.pose)), LocalizeConfig::default());
     let search = Search::new(&query, &config, Depth::Quick, 0, &|| false);
-    let passed = search.preselect(&Vec::from_iter(samples))?;
     let candidate =
         |at: usize| Candidate { map: &maps[at], gravity: Gravity::new(down.into()).ok() };
-    let candidates = Vec::from_iter(passed.iter().map(|&(at, votes)| (candidate(at), votes)));
-    search.run(&candidates).found.iter().find_map(|(at, found)| {
-        let map = passed[*at].0;
-        Trust::of(&query, &maps[map], found).trusted.then_some((map, found.anchor_from_camera))
+    let findings = if search.tries_all(maps.len()) {
+        search.run(&Vec::from_iter((0..maps.len()).map(|at| (candidate(at), Votes::default()))))
+    } else {
+        let ranked = search.rank(&Vec::from_iter(signatures), RANKING_KEYPOINTS_MAX)?;
+        let order = Vec::from_iter(ranked.into_iter().map(|at| (at, Votes::default())));
+        search.run_in_order(&order, MISSES_MAX, &|at| Some(candidate(at)))
+    };
+    findings.found.iter().find_map(|(at, found)| {
+        Trust::of(&query, &maps[*at], found).trusted.then_some((*at, found.anchor_from_camera))
     })
 }
 

@@ -21,9 +21,11 @@ use anchorhold_device::build::Build;
 use anchorhold_device::convert::{BuildMapSpec, MapParts, TrackedFrame, observation_from_wire};
 use anchorhold_device::evidence::Evidence;
 use anchorhold_device::frame::{FRAME_KEYPOINTS_MAX, extract, set_features};
+use anchorhold_device::ranking::RankedSearch;
 use anchorhold_device::search;
-use anchorhold_localization::{Camera, Candidate, Depth, LocalizeConfig};
+use anchorhold_localization::{Camera, Depth, LocalizeConfig};
 use anchorhold_mapping::Aliked;
+use anchorhold_mapping::numbers::to_usize;
 use anchorhold_model::{AccountNumber, Anchor};
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::v1;
@@ -39,11 +41,14 @@ use crate::config::Limits;
 use crate::deadline::Deadline;
 use crate::protocol::ShardError;
 
+/// A search makes the signatures of about 24 hosted maps, in all of its shards together.
+const ENCODED_LANDMARKS_MAX: f64 = 131_072.0;
+
 /// Options of a search. They follow the serialized `v1::Observation` as fields that it does not have, so
 /// a node of 0.2.0 skips them.
 #[derive(prost::Message)]
 pub(crate) struct SearchOptions {
-    /// Rank the maps by larger samples.
+    /// This is the second search, which takes more time to rank and try the maps.
     #[prost(bool, tag = "1000")]
     pub(crate) is_thorough: bool,
     /// The shard's share of the frame's candidates, and so of its budget. 0 means all. Needs format 5.
@@ -197,19 +202,26 @@ impl Job {
             SearchOptions::decode(&*self.observation).unwrap_or_default();
         let evidence = time_s.map(|time_s| Evidence::decode(time_s, &evidence));
         let depth = if is_thorough { Depth::Thorough } else { Depth::Quick };
-        let (config, mut unusable) = (LocalizeConfig::default(), Vec::new());
+        let (config, kind) = (LocalizeConfig::default(), query.features().feature_kind());
         let search = search::begin(&query, &config, depth, should_stop).with_share(share);
-        let (kind, mut notes) = (query.features().feature_kind(), SearchNotes::default());
-        let (misses, with_aliked) = (&mut unusable, &mut notes.with_aliked);
-        let (replica, filter) = (&*self.replica, &self.filter);
-        let mut loader = Loader { replica, filter, cache, should_stop, misses, kind, with_aliked };
-        let loaded = loader.load_likeliest(&search, &self.anchors, evidence.as_ref())?;
-        let maps = Vec::from_iter(loaded.iter().map(|((anchor, one), votes)| {
-            (&**anchor, Candidate { map: &one.map, gravity: one.gravity }, *votes)
-        }));
-        let mut response = search::run(&search, &query, &maps, evidence.as_ref(), should_stop)
-            .ok_or(ShardError::TimeUp)?;
-        response.misses.append(&mut unusable);
-        Ok((response, notes))
+        let loader = Loader::new(&self.replica, &self.filter, cache, kind);
+        let all = loader.sketches(&self.anchors, should_stop)?;
+        let share = if 0.0 < share { share.min(1.0) } else { 1.0 };
+        let response = RankedSearch {
+            search: &search,
+            query: &query,
+            should_stop,
+            evidence: evidence.as_ref(),
+            candidates: &Vec::from_iter(all.iter().map(|it| (&*it.anchor, &it.cached.sketch))),
+            load: &|at| loader.map(&all[at]),
+            encoded_landmarks_max: to_usize(share * ENCODED_LANDMARKS_MAX),
+        }
+        .run();
+        let unusable = loader.finish()?;
+        let mut response = response.ok_or(ShardError::TimeUp)?;
+        response.misses.extend(unusable);
+        let with_aliked = all.iter().filter(|it| it.cached.has_aliked);
+        let with_aliked = with_aliked.map(|it| it.anchor.id.to_string()).collect();
+        Ok((response, SearchNotes { with_aliked }))
     }
 }

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on says where")]
 
 mod evidence;
+mod ranking;
 mod rooms;
 
 use anchorhold_device::convert::landmark_map_from_wire;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use super::rank::{CANDIDATES_MAX, Depth, MapSample, PRESELECTED_MIN, Ranking, Votes};
+use super::signatures::{self, MapSignatures};
 use super::{Attempt, Localization, LocalizeConfig, Miss, Rejection};
 use crate::matching::Match;
 use crate::prepared_map::PreparedMap;
@@ -86,12 +87,48 @@ impl<'a> Search<'a> {
         self.run_up_to(candidates, usize::MAX)
     }
 
+    /// How it ranks.
+    pub fn depth(&self) -> Depth {
+        self.ranking.depth
+    }
+
+    /// Whether [`Self::run`] tries so many candidates without ranking them.
+    pub fn tries_all(&self, candidates: usize) -> bool {
+        candidates <= self.share_of_maps(self.config.maps_max)
+    }
+
+    /// The indexes of RootSIFT maps, the likeliest first, by the votes of up to `keypoints_max` keypoints.
+    /// It finds far weaker views than [`Self::preselect`] does. A photo of another kind leaves the order as it is.
+    ///
+    /// `None` if `should_stop` ended the work.
+    pub fn rank(&self, maps: &[&MapSignatures], keypoints_max: usize) -> Option<Vec<usize>> {
+        let Ranking { query, should_stop, .. } = self.ranking;
+        signatures::rank(query, &maps[..maps.len().min(CANDIDATES_MAX)], keypoints_max, should_stop)
+    }
+
+    /// Tries candidates in the given order for as long as they are found, or until the search's share of
+    /// `misses_max` have failed, and then those with [`Votes::ALWAYS_TRIED`].
+    ///
+    /// `load` is asked only for the indexes that are tried. One for which it has no map is skipped.
+    pub fn run_in_order<'m>(
+        &self,
+        order: &[(usize, Votes)],
+        misses_max: usize,
+        load: &dyn Fn(usize) -> Option<Candidate<'m>>,
+    ) -> Findings {
+        self.try_each(order, self.share_of_maps(misses_max), true, load, Findings::default())
+    }
+
+    fn share_of_maps(&self, whole: usize) -> usize {
+        self.ranking.share_of(whole).max(MAPS_MIN).min(whole)
+    }
+
     pub(super) fn run_up_to(
         &self,
         candidates: &[(Candidate<'_>, Votes)],
         tries_max: usize,
     ) -> Findings {
-        let Self { ranking: Ranking { query, should_stop, .. }, config, seed } = *self;
+        let Self { ranking: Ranking { query, .. }, config, .. } = *self;
         let maps = candidates.iter().take(CANDIDATES_MAX).map(|(one, votes)| (one.map, *votes));
         let (maps, kind) = (Vec::from_iter(maps), query.features().feature_kind());
         let mut findings = Findings::default();
@@ -100,12 +137,26 @@ impl<'a> Search<'a> {
         {
             findings.misses.push((at, Miss::of_kinds(kind, map.feature_kind())));
         }
-        let maps_max = self.ranking.share_of(config.maps_max).max(MAPS_MIN).min(config.maps_max);
+        let maps_max = self.share_of_maps(config.maps_max);
         let is_ranked = maps.len() - findings.misses.len() > maps_max;
         let order = self.ranking.order(&maps, maps_max);
         findings.stopped = order.is_none();
+        let order = order.unwrap_or_default().into_iter().take(tries_max);
+        let order = Vec::from_iter(order.map(|at| (at, candidates[at].1)));
+        self.try_each(&order, maps_max, is_ranked, &|at| Some(candidates[at].0), findings)
+    }
+
+    fn try_each<'m>(
+        &self,
+        order: &[(usize, Votes)],
+        maps_max: usize,
+        is_ranked: bool,
+        load: &dyn Fn(usize) -> Option<Candidate<'m>>,
+        mut findings: Findings,
+    ) -> Findings {
+        let Self { ranking: Ranking { query, should_stop, .. }, config, seed } = *self;
         let (mut misses_in_a_row, mut has_ended) = (0, false);
-        for at in order.unwrap_or_default().into_iter().take(tries_max) {
+        for &(at, votes) in order {
             let misses_max = match findings.found.len() {
                 0 => maps_max,
                 results => results.min(MISSES_IN_A_ROW_MAX),
@@ -115,10 +166,11 @@ impl<'a> Search<'a> {
                 break;
             }
             has_ended |= is_ranked && misses_max <= misses_in_a_row;
-            if has_ended && !candidates[at].1.is_always_tried {
+            if has_ended && !votes.is_always_tried {
                 continue;
             }
-            let attempt = Attempt::new(query, candidates[at].0, config, seed);
+            let Some(candidate) = load(at) else { continue };
+            let attempt = Attempt::new(query, candidate, config, seed);
             let attempt = Attempt { should_stop, is_ranked, ..attempt };
             let outcome = attempt.matches().and_then(|matches| {
                 let outcome = attempt.run_with(&matches);
@@ -144,7 +196,8 @@ impl<'a> Search<'a> {
         }
         findings.found.sort_by_key(|(at, found)| (Reverse(found.inliers.len()), *at));
         findings.misses.sort_by_key(|(at, miss)| {
-            (Reverse(miss.rejection.inliers()), maps[*at].0.feature_kind() != kind, *at)
+            let is_other_kind = findings.matches.iter().all(|(matched, _)| matched != at);
+            (Reverse(miss.rejection.inliers()), is_other_kind, *at)
         });
         findings
     }

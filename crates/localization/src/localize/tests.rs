@@ -3,6 +3,7 @@
 mod accuracy;
 mod refusal;
 mod many_maps;
+mod signatures;
 mod input;
 mod frames;
 mod trust;

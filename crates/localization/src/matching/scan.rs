@@ -87,6 +87,39 @@ impl Scan {
     }
 }
 
+/// Finds a few nearest words of a vocabulary that fills its blocks.
+pub(super) struct WordScan(Vec<Block<FULL_WORDS>>);
+
+impl WordScan {
+    pub(super) fn new(words: &[u8]) -> Self {
+        Self(blocks(words))
+    }
+
+    /// `count` indexes for each probe, the nearest first. A lane gives two at most, so only the first two
+    /// are exact.
+    pub(super) fn nearest(&self, probes: &[u8], count: usize) -> Vec<usize> {
+        let mut nearest = Vec::new();
+        for [mut best, mut second] in lowest_keys(&self.0, probes, sift_tile) {
+            for _ in 0..count {
+                let lane = (0..LANES).min_by_key(|lane| best[*lane]).unwrap_or(0);
+                nearest.push(target_of(best[lane], lane));
+                best[lane] = std::mem::replace(&mut second[lane], u32::MAX);
+            }
+        }
+        nearest
+    }
+}
+
+/// Runs `work`, which must be inlined, with AVX2 and the bit count instruction if the processor has them.
+#[inline(always)]
+pub(crate) fn vectorized(work: impl FnOnce()) {
+    #[cfg(target_arch = "x86_64")]
+    if let Some(token) = fearless_simd::Level::new().as_avx2() {
+        return fearless_simd::Simd::vectorize(token, work);
+    }
+    work();
+}
+
 fn block_count(rows: usize) -> usize {
     rows.div_ceil(2 * LANES) * 2
 }

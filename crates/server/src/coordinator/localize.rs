@@ -218,7 +218,7 @@ impl Localization<'_> {
         gathered.select(anchors, self, found.contributions, found.unanswered)
     }
 
-    /// Asks the shards. If none finds anything, asks again for the rest, ranked by larger samples.
+    /// Asks the shards. If none finds anything, asks again for the rest, more thoroughly.
     async fn search(&self, ids: &[AnchorId], observation: &Arc<[u8]>, gathered: &mut Gathered) {
         let at_first = self.deadline.remaining();
         self.ask_shards(ids, observation, false, gathered).await;

@@ -1,96 +1,105 @@
 //! Loads the maps that a photo is compared with.
 //!
-//! Of many candidates only the samples are read, and the whole maps of those that rank best by them.
-//! Invariant: the result does not depend on what is cached.
+//! Of all candidates only the sketches are read, and the whole maps of those that the search asks for.
+//! Invariant: an anchor's map is loaded at most once after its sketch, and then stays until the job ends.
 
+use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;
 
 use anchorhold_consensus::{MapRepair, Replica};
-use anchorhold_device::evidence::Evidence;
+use anchorhold_device::ranking::Loaded;
 use anchorhold_device::search::{miss, unusable};
-use anchorhold_localization::{FeatureKind, PRESELECTED_MIN, Search, Votes};
-use anchorhold_model::{Anchor, AnchorId};
+use anchorhold_localization::{Candidate, FeatureKind, PRESELECTED_MIN};
+use anchorhold_model::Anchor;
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::v1;
 use anchorhold_storage::StateError;
 
-use super::map_cache::{CachedMap, MapCache};
+use super::map_cache::{CachedMap, CachedSketch, MapCache};
 use crate::protocol::ShardError;
 
 /// An anchor and its decoded map, as they were at one moment.
-pub(super) type Mapped = (Arc<Anchor>, Arc<CachedMap>);
+type Mapped = (Arc<Anchor>, Arc<CachedMap>);
 
-pub(super) struct Loader<'a> {
-    pub(super) replica: &'a Replica,
-    pub(super) filter: &'a FilterSpec,
-    pub(super) cache: &'a MapCache,
-    pub(super) should_stop: &'a dyn Fn() -> bool,
-    /// Gets one for each anchor without a usable map.
-    pub(super) misses: &'a mut Vec<v1::LocalizeMiss>,
-    /// The photo's, which chooses the part of each map.
-    pub(super) kind: FeatureKind,
-    /// Gets the id of each anchor whose map has an ALIKED part.
-    pub(super) with_aliked: &'a mut Vec<String>,
+/// A candidate with a usable map.
+pub(super) struct Sketched {
+    pub(super) anchor: Arc<Anchor>,
+    pub(super) cached: Arc<CachedSketch>,
+    mapped: OnceCell<Option<Mapped>>,
 }
 
-impl Loader<'_> {
-    /// The maps that are worth comparing, in the order of the anchors, each with its votes so far.
-    pub(super) fn load_likeliest(
-        &mut self,
-        search: &Search<'_>,
+pub(super) struct Loader<'a> {
+    replica: &'a Replica,
+    filter: &'a FilterSpec,
+    cache: &'a MapCache,
+    /// The photo's, which chooses the part of each map.
+    kind: FeatureKind,
+    /// One for each anchor without a usable map.
+    misses: RefCell<Vec<v1::LocalizeMiss>>,
+    /// The first read that failed during the search.
+    error: OnceCell<ShardError>,
+}
+
+impl<'a> Loader<'a> {
+    pub(super) fn new(
+        replica: &'a Replica,
+        filter: &'a FilterSpec,
+        cache: &'a MapCache,
+        kind: FeatureKind,
+    ) -> Self {
+        Self { replica, filter, cache, kind, misses: RefCell::default(), error: OnceCell::new() }
+    }
+
+    /// Those of the anchors that have a usable map, in their order.
+    pub(super) fn sketches(
+        &self,
         anchors: &[Arc<Anchor>],
-        evidence: Option<&Evidence>,
-    ) -> Result<Vec<(Mapped, Votes)>, ShardError> {
-        let mut maps = Vec::new();
-        let with_likely = |mut chosen: Vec<(usize, Votes)>, ids: Vec<AnchorId>| {
-            if let Some(evidence) = evidence {
-                evidence.add_likely(&ids, &mut chosen);
-            }
-            chosen
-        };
-        if anchors.len() <= PRESELECTED_MIN {
-            let all = (0..anchors.len()).map(|at| (at, Votes::default())).collect();
-            for (at, votes) in with_likely(all, anchors.iter().map(|it| it.id).collect()) {
-                maps.extend(self.load(&anchors[at])?.map(|mapped| (mapped, votes)));
-            }
-            let with_aliked = maps.iter().filter(|((_, map), _)| map.has_aliked);
-            self.with_aliked.extend(with_aliked.map(|((anchor, _), _)| anchor.id.to_string()));
-            return Ok(maps);
-        }
-        // The likeliest keep their map, if that had to be loaded for the sample.
-        let (mut sampled, mut samples) = (Vec::new(), Vec::new());
+        should_stop: &dyn Fn() -> bool,
+    ) -> Result<Vec<Sketched>, ShardError> {
+        let mut all = Vec::new();
         for anchor in anchors {
             let summary = anchor.feature_map.as_ref().filter(|_| unusable(anchor).is_none());
-            if let Some(sample) = summary.and_then(|summary| self.cache.sample(summary, self.kind))
+            if let Some(cached) = summary.and_then(|it| self.cache.sketch(it, self.kind)) {
+                all.push(Sketched { anchor: Arc::clone(anchor), cached, mapped: OnceCell::new() });
+            } else if should_stop() {
+                return Err(ShardError::TimeUp);
+            } else if let Some((anchor, map)) = self.load(anchor)?
+                && let Some(summary) = &anchor.feature_map
             {
-                samples.push(sample);
-                sampled.push((anchor, None));
-            } else if let Some(mapped) = self.load(anchor)?
-                && let Some(summary) = &mapped.0.feature_map
-            {
-                samples.push(self.cache.insert_sample(summary, self.kind, &mapped.1));
-                sampled.push((anchor, (sampled.len() < PRESELECTED_MIN).then_some(mapped)));
+                let cached = self.cache.insert_sketch(summary, self.kind, &map);
+                // The nearest keep the map that had to be loaded for the sketch.
+                let mapped = if all.len() < PRESELECTED_MIN {
+                    OnceCell::from(Some((Arc::clone(&anchor), map)))
+                } else {
+                    OnceCell::new()
+                };
+                all.push(Sketched { anchor: Arc::clone(&anchor), cached, mapped });
             }
         }
-        let with_aliked = sampled.iter().zip(&samples).filter(|(_, sample)| sample.has_aliked);
-        self.with_aliked.extend(with_aliked.map(|((anchor, _), _)| anchor.id.to_string()));
-        let samples = Vec::from_iter(samples.iter().map(|cached| &cached.sample));
-        let chosen = search.preselect(&samples).ok_or(ShardError::TimeUp)?;
-        for (at, votes) in with_likely(chosen, sampled.iter().map(|(it, _)| it.id).collect()) {
-            let (anchor, loaded) = &mut sampled[at];
-            let mapped = if loaded.is_some() { loaded.take() } else { self.load(anchor)? };
-            maps.extend(mapped.map(|mapped| (mapped, votes)));
-        }
-        Ok(maps)
+        Ok(all)
+    }
+
+    /// The candidate's whole map. If there is none, [`Self::finish`] says why.
+    pub(super) fn map<'m>(&self, candidate: &'m Sketched) -> Option<Loaded<'m>> {
+        let load = || {
+            self.load(&candidate.anchor).unwrap_or_else(|error| {
+                self.error.get_or_init(|| error);
+                None
+            })
+        };
+        let (anchor, cached) = candidate.mapped.get_or_init(load).as_ref()?;
+        Some((&**anchor, Candidate { map: &cached.map, gravity: cached.gravity }))
+    }
+
+    /// The misses of the anchors without a usable map, or the error for which another replica should answer.
+    pub(super) fn finish(self) -> Result<Vec<v1::LocalizeMiss>, ShardError> {
+        self.error.into_inner().map_or(Ok(self.misses.into_inner()), Err)
     }
 
     /// `None`, and a miss, if the anchor has no usable map.
-    fn load(&mut self, anchor: &Arc<Anchor>) -> Result<Option<Mapped>, ShardError> {
-        if (self.should_stop)() {
-            return Err(ShardError::TimeUp);
-        }
+    fn load(&self, anchor: &Arc<Anchor>) -> Result<Option<Mapped>, ShardError> {
         let note = |why| miss(anchor.id, v1::MissReason::NoLandmarkMap, why);
-        Ok(self.read(anchor)?.map_err(|why| self.misses.push(note(why))).ok())
+        Ok(self.read(anchor)?.map_err(|why| self.misses.borrow_mut().push(note(why))).ok())
     }
 
     /// The anchor's map, or why it has no usable one.

@@ -1,6 +1,6 @@
-//! Decoded landmark maps and their samples, least recently used first out.
+//! Decoded landmark maps and their sketches, least recently used first out.
 //!
-//! Samples are queued apart, and may take half of the room: the maps that pass through would push them out.
+//! Sketches are queued apart, and may take half of the room: the maps that pass through would push them out.
 //!
 //! The key is the hash of a map's content, which its anchor's row names: an entry is never stale, and
 //! nothing has to be invalidated when a map changes or a shard moves. The ALIKED part of a map has entries of
@@ -9,7 +9,8 @@
 use std::sync::Arc;
 
 use anchorhold_device::convert::MapPart;
-use anchorhold_localization::{FeatureKind, Gravity, MapSample, PreparedMap};
+use anchorhold_device::ranking::MapSketch;
+use anchorhold_localization::{FeatureKind, Gravity, PreparedMap};
 use anchorhold_model::{FeatureMap, FeatureMapSummary};
 use anchorhold_proto::FieldError;
 use lru::LruCache;
@@ -25,8 +26,8 @@ pub(super) struct CachedMap {
     pub(super) has_aliked: bool,
 }
 
-pub(super) struct CachedSample {
-    pub(super) sample: MapSample,
+pub(super) struct CachedSketch {
+    pub(super) sketch: MapSketch,
     pub(super) has_aliked: bool,
 }
 
@@ -44,7 +45,7 @@ pub(super) struct MapCache {
 
 struct Held {
     maps: Queue<CachedMap>,
-    samples: Queue<CachedSample>,
+    sketches: Queue<CachedSketch>,
 }
 
 struct Queue<T> {
@@ -74,13 +75,13 @@ impl<T> Queue<T> {
 
 impl Held {
     fn bytes(&self) -> usize {
-        self.maps.bytes + self.samples.bytes
+        self.maps.bytes + self.sketches.bytes
     }
 
     fn evict(&mut self, bytes_max: usize) {
         while bytes_max < self.bytes() {
-            if bytes_max / 2 < self.samples.bytes {
-                self.samples.drop_oldest();
+            if bytes_max / 2 < self.sketches.bytes {
+                self.sketches.drop_oldest();
             } else {
                 self.maps.drop_oldest();
             }
@@ -91,7 +92,7 @@ impl Held {
 
 impl MapCache {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, held: Mutex::new(Held { maps: Queue::new(), samples: Queue::new() }) }
+        Self { bytes_max, held: Mutex::new(Held { maps: Queue::new(), sketches: Queue::new() }) }
     }
 
     pub(super) fn get(
@@ -104,14 +105,13 @@ impl MapCache {
         found
     }
 
-    /// A miss is not counted: the map is looked up next.
-    pub(super) fn sample(
+    /// It is not counted as a lookup, which is about whole maps.
+    pub(super) fn sketch(
         &self,
         summary: &FeatureMapSummary,
         kind: FeatureKind,
-    ) -> Option<Arc<CachedSample>> {
-        let found = self.held.lock().samples.get(key(summary, kind));
-        found.inspect(|_| count_lookup("hit"))
+    ) -> Option<Arc<CachedSketch>> {
+        self.held.lock().sketches.get(key(summary, kind))
     }
 
     /// Decodes the part of a map for photos of this kind, and keeps it as long as there is room.
@@ -128,19 +128,19 @@ impl MapCache {
         Ok(decoded)
     }
 
-    /// Takes the sample of a map, and keeps it as long as there is room.
-    pub(super) fn insert_sample(
+    /// Takes the sketch of a map, and keeps it as long as there is room.
+    pub(super) fn insert_sketch(
         &self,
         summary: &FeatureMapSummary,
         kind: FeatureKind,
         map: &CachedMap,
-    ) -> Arc<CachedSample> {
-        let sample =
-            Arc::new(CachedSample { sample: MapSample::of(&map.map), has_aliked: map.has_aliked });
+    ) -> Arc<CachedSketch> {
+        let sketch =
+            Arc::new(CachedSketch { sketch: MapSketch::of(&map.map), has_aliked: map.has_aliked });
         let mut held = self.held.lock();
-        held.samples.put(key(summary, kind), &sample, sample.sample.size_bytes());
+        held.sketches.put(key(summary, kind), &sketch, sketch.sketch.size_bytes());
         held.evict(self.bytes_max);
-        sample
+        sketch
     }
 }
 
@@ -164,18 +164,18 @@ mod tests {
     }
 
     #[test]
-    fn samples_outlast_their_maps_and_take_half_of_the_room_at_most() {
+    fn sketches_outlast_their_maps_and_take_half_of_the_room_at_most() {
         let maps = Vec::from_iter((0..20).map(stored));
         let first = MapCache::new(0).insert(&maps[0], KIND).unwrap();
-        let (map_bytes, sample_bytes) =
-            (first.map.size_bytes(), MapSample::of(&first.map).size_bytes());
+        let (map_bytes, sketch_bytes) =
+            (first.map.size_bytes(), MapSketch::of(&first.map).size_bytes());
         let cache = MapCache::new(2 * map_bytes);
         for map in &maps {
-            cache.insert_sample(&map.summary(), KIND, &cache.insert(map, KIND).unwrap());
+            cache.insert_sketch(&map.summary(), KIND, &cache.insert(map, KIND).unwrap());
             assert!(cache.held.lock().bytes() <= 2 * map_bytes);
         }
-        let samples = maps.iter().filter_map(|map| cache.sample(&map.summary(), KIND)).count();
-        assert_eq!(samples, maps.len().min(map_bytes / sample_bytes));
+        let sketches = maps.iter().filter_map(|map| cache.sketch(&map.summary(), KIND)).count();
+        assert_eq!(sketches, maps.len().min(map_bytes / sketch_bytes));
         assert_eq!(maps.iter().filter_map(|map| cache.get(&map.summary(), KIND)).count(), 1);
     }
 

@@ -170,8 +170,8 @@ async fn a_photo_is_found_in_its_own_map_and_misses_say_why() {
 #[ignore = "slow: searches many maps"]
 async fn among_many_maps_the_answer_is_the_same_whatever_is_cached_and_whichever_node_is_down() {
     let cluster = Cluster::start_with(3, |config: &mut NodeConfig| {
-        // All samples, and a third of the maps.
-        config.limits.map_cache_bytes_max = 1_900_000;
+        // All sketches, and two thirds of the maps.
+        config.limits.map_cache_bytes_max = 2_600_000;
     })
     .await;
     let key = cluster.account("one", 1).await;
@@ -202,7 +202,7 @@ async fn among_many_maps_the_answer_is_the_same_whatever_is_cached_and_whichever
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: searches many maps"]
-async fn a_miss_tries_as_many_maps_in_four_shards_as_in_one() {
+async fn four_shards_share_the_maps_that_a_miss_tries_but_each_tries_two() {
     let mut account = Account::start(1, 1, 32).await;
     let recipe = Recipe { landmarks: 100, outliers: 20, clutter: 100, ..recipe() };
     let scenes: Vec<Scene> = (0..65).map(|seed| recipe.scene(seed).unwrap()).collect();
@@ -215,7 +215,7 @@ async fn a_miss_tries_as_many_maps_in_four_shards_as_in_one() {
         let request = v1::LocalizeRequest { first_search_only, ..request(&scenes[64], near()) };
         account.localize(0, request).await.unwrap().misses.len()
     };
-    assert_eq!([tried(false).await, tried(true).await], [16, 8]);
+    assert_eq!([tried(false).await, tried(true).await], [16, 4]);
     let core = account.cluster.nodes[0].as_ref().unwrap().core();
     let mut keys = Vec::from_iter(ids.iter().map(|id| id.parse::<AnchorId>().unwrap().key()));
     keys.sort_unstable();
@@ -227,7 +227,7 @@ async fn a_miss_tries_as_many_maps_in_four_shards_as_in_one() {
         })
         .await;
     }
-    assert_eq!([tried(false).await, tried(true).await], [16, 8]);
+    assert_eq!([tried(false).await, tried(true).await], [20, 8]);
     for at in (0..64).step_by(5) {
         let response = account.localize(0, request(&scenes[at], near())).await.unwrap();
         assert_eq!(found(&response), [&ids[at]]);

@@ -41,6 +41,7 @@ mod privacy;
 mod purge;
 mod quotas;
 mod radio;
+mod ranking;
 mod readiness;
 mod regions;
 mod renewing;

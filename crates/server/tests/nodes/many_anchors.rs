@@ -56,7 +56,7 @@ async fn every_anchor_in_view_is_a_result_or_a_miss() {
     assert!(ask(near(), Vec::new()).await.unwrap().truncated);
     let rest = ask(near(), skipped).await.unwrap();
     assert_eq!((rest.anchors.len(), rest.truncated), (8, false));
-    // With nothing found, a second search tries eight more.
+    // With nothing found, a second search tries twelve more.
     let none = ask(near(), in_view.clone()).await.unwrap();
     assert_eq!((none.anchors.len(), none.misses.len()), (0, 16));
     let nothing_left = ask(named(&all[..1]), in_view.clone()).await.unwrap();

@@ -4,6 +4,8 @@
 //! backward, from the start and from the middle. Gravity is half a degree off. In the corridors the gap is 2 s,
 //! and an anchor has the first two plays.
 
+mod many_maps;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,9 +15,6 @@ use std::time::Duration;
 use anchorhold_client::{
     Axes, Capture, Client, ClientConfig, Device, DeviceConfig, DeviceMode, Resolver, v1,
 };
-use anchorhold_device::convert::landmark_map_to_wire;
-use anchorhold_localization::Gravity;
-use anchorhold_localization::synthetic::Recipe;
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire, vector_to_wire};
 use anchorhold_tests::cluster::shared;
 use anchorhold_tests::input::required_path;
@@ -291,42 +290,4 @@ async fn in_real_corridors_no_anchor_is_drawn_at_a_like_door() {
     }
     println!("{} of {} plays, {tally:?}", tally.right(), tally.marks.len());
     assert!(0 < tally.right() && 2 * tally.marks.len() <= 5 * tally.right());
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "manual: a measurement that stores 180 MB of maps"]
-async fn plays_by_position_among_256_maps() {
-    let (walk, cluster) = (Walk::read(LOUNGE), shared().await);
-    let client = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
-    let recipe =
-        Recipe { landmarks: 5_000, ..Recipe::new(anchorhold_mapping::synthetic::camera(640, 480)) };
-    for seed in 0..255 {
-        let map = landmark_map_to_wire(
-            &recipe.scene(seed).unwrap().map,
-            Gravity::new([0.0, 1.0, 0.0]).ok(),
-        );
-        let (anchor, feature_map) = (Some(record()), Some(map));
-        client
-            .host_anchor(v1::HostAnchorRequest { anchor, feature_map, ..Default::default() })
-            .await
-            .unwrap();
-    }
-    let prior = v1::localize_request::Prior::Position(v1::PositionPrior::on_earth(47.0, 8.5, 20.0));
-    let (request, mut tally) =
-        (v1::LocalizeRequest { prior: Some(prior), ..Default::default() }, Tally::default());
-    for anchor in walk.anchors() {
-        let id = walk.host(&client, anchor).await;
-        for _ in 0..4 {
-            walk.play(
-                Resolver::new(&client, request.clone(), Axes::OpenCv),
-                anchor,
-                0.0,
-                &mut tally,
-            )
-            .await;
-        }
-        client.delete_anchor(id.as_str()).await.unwrap();
-    }
-    println!("{} of {} plays, {tally:?}", tally.right(), tally.marks.len());
-    assert!(0 < tally.right());
 }
