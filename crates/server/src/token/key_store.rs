@@ -47,7 +47,7 @@ pub(crate) struct StoredKeySet {
     document: Value,
     /// When a node last fetched it.
     fetch_time: Timestamp,
-    /// The digests of the keys that this node's earlier sets had and this one lacks, newest first.
+    /// The digests of the keys that earlier sets had and this one lacks: this node's, then a peer's.
     #[serde(default)]
     withdrawn: Vec<[u8; 32]>,
 }
@@ -132,9 +132,15 @@ impl KeyStore {
     fn replace(&self, sets: &mut Vec<Arc<StoredKeySet>>, issuer: &Issuer, mut set: StoredKeySet) {
         if let Some(own) = sets.iter().find(|own| own.fits(issuer)) {
             let published = set.key_digests();
-            let seen = own.key_digests().into_iter().chain(own.withdrawn.iter().copied());
-            set.withdrawn =
-                seen.filter(|key| !published.contains(key)).take(WITHDRAWN_MAX).collect();
+            let mut seen = own.key_digests();
+            for key in own.withdrawn.iter().chain(&set.withdrawn) {
+                if !seen.contains(key) {
+                    seen.push(*key);
+                }
+            }
+            seen.retain(|key| !published.contains(key));
+            seen.truncate(WITHDRAWN_MAX);
+            set.withdrawn = seen;
         }
         self.is_dirty.store(true, Ordering::SeqCst);
         sets.retain(|own| !own.is_of(issuer));

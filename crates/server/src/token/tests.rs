@@ -292,3 +292,20 @@ async fn a_restarted_node_takes_no_withdrawn_key_from_a_peer() {
         assert_eq!(set_after_restart(&own, of_peer).await, key_set(expected), "{what}");
     }
 }
+
+#[tokio::test]
+async fn a_withdrawal_that_a_peer_has_reported_outlasts_a_restart() {
+    let (issuer, peer) = (issuer("role"), KeyStore::default());
+    let export = |point: &str, time: u64| {
+        peer.put(&issuer, key_set(&[point]), Timestamp(time));
+        peer.export(&issuer.url, &issuer.audience).unwrap()
+    };
+    let (outdated, current) = (export("b", 9), export("c", 3));
+    let disk = Arc::new(Mutex::new("[]".to_owned()));
+    let store = open_store(&disk, &current);
+    store.put(&issuer, key_set(&["a"]), Timestamp(1));
+    store.update_from_peers(&issuer).await;
+    let store = open_store(&disk, &outdated);
+    store.update_from_peers(&issuer).await;
+    assert_eq!(store.get(&issuer), Some(key_set(&["c"])));
+}
