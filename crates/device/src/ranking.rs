@@ -40,6 +40,11 @@ impl MapSketch {
         Self { kind, landmarks, sample: MapSample::of(map), signatures: OnceLock::new() }
     }
 
+    /// The memory that it holds without signatures.
+    pub fn sample_bytes(&self) -> usize {
+        self.sample.size_bytes()
+    }
+
     /// The memory that it holds once it has its signatures.
     pub fn size_bytes(&self) -> usize {
         let signatures = MapSignatures::size_bytes_for(self.landmarks);
@@ -77,8 +82,18 @@ impl RankedSearch<'_, '_> {
         let kind = self.query.features().feature_kind();
         let (usable, others): (Vec<usize>, Vec<usize>) =
             (0..self.candidates.len()).partition(|at| self.candidates[*at].1.kind == kind);
-        let is_ranked = kind == FeatureKind::RootSift && !self.search.tries_all(usable.len());
-        let Some(signatures) = is_ranked.then(|| self.signatures(&usable)).flatten() else {
+        if kind != FeatureKind::RootSift || self.search.tries_all(usable.len()) {
+            return self.run_by_samples();
+        }
+        let sketches = usable.iter().map(|at| self.candidates[*at].1);
+        let lacking = sketches.filter(|it| it.signatures.get().is_none()).map(|it| it.landmarks);
+        if self.encoded_landmarks_max < lacking.sum::<usize>() {
+            // These signatures serve only later searches, so they get the time that this one leaves.
+            let response = self.run_by_samples();
+            self.signatures(&usable);
+            return response;
+        }
+        let Some((usable, signatures)) = self.signatures(&usable) else {
             return self.run_by_samples();
         };
         let (keypoints_max, misses_max) =
@@ -93,23 +108,28 @@ impl RankedSearch<'_, '_> {
         search::respond(&findings, self.query, &tried, self.evidence, self.should_stop)
     }
 
-    /// The signatures of these candidates. `None` if some are left for a later search.
-    fn signatures(&self, indexes: &[usize]) -> Option<Vec<&MapSignatures>> {
-        let (mut all, mut encoded) = (Vec::new(), 0);
+    /// Those of these candidates that still have a map, and their signatures. `None` if some are left for a
+    /// later search.
+    fn signatures(&self, indexes: &[usize]) -> Option<(Vec<usize>, Vec<&MapSignatures>)> {
+        let (mut kept, mut all, mut encoded) = (Vec::new(), Vec::new(), 0);
         for &at in indexes {
             let (anchor, sketch) = self.candidates[at];
             if sketch.signatures.get().is_none() {
                 if self.encoded_landmarks_max <= encoded || (self.should_stop)() {
                     return None;
                 }
+                let Some((now, Candidate { map, .. })) = (self.load)(at) else { continue };
                 // The map may have been replaced since the sketch was made.
-                let loaded = (self.load)(at).filter(|it| it.0.feature_map == anchor.feature_map)?;
-                sketch.signatures.get_or_init(|| MapSignatures::of(loaded.1.map));
+                if now.feature_map != anchor.feature_map {
+                    return None;
+                }
+                sketch.signatures.get_or_init(|| MapSignatures::of(map));
                 encoded += sketch.landmarks;
             }
+            kept.push(at);
             all.push(sketch.signatures.get()?);
         }
-        Some(all)
+        Some((kept, all))
     }
 
     fn run_by_samples(&self) -> Option<v1::LocalizeResponse> {

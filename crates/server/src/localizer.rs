@@ -205,7 +205,9 @@ impl Job {
         let (config, kind) = (LocalizeConfig::default(), query.features().feature_kind());
         let search = search::begin(&query, &config, depth, should_stop).with_share(share);
         let loader = Loader::new(&self.replica, &self.filter, cache, kind);
-        let all = loader.sketches(&self.anchors, should_stop)?;
+        let is_ranked = !search.tries_all(self.anchors.len());
+        let all = loader.sketches(&self.anchors, is_ranked, should_stop)?;
+        let may_encode = is_ranked && loader.reserve_signatures(&all);
         let share = if 0.0 < share { share.min(1.0) } else { 1.0 };
         let response = RankedSearch {
             search: &search,
@@ -214,7 +216,11 @@ impl Job {
             evidence: evidence.as_ref(),
             candidates: &Vec::from_iter(all.iter().map(|it| (&*it.anchor, &it.cached.sketch))),
             load: &|at| loader.map(&all[at]),
-            encoded_landmarks_max: to_usize(share * ENCODED_LANDMARKS_MAX),
+            encoded_landmarks_max: if may_encode {
+                to_usize(share * ENCODED_LANDMARKS_MAX)
+            } else {
+                0
+            },
         }
         .run();
         let unusable = loader.finish()?;

@@ -50,10 +50,11 @@ impl<'a> Loader<'a> {
         Self { replica, filter, cache, kind, misses: RefCell::default(), error: OnceCell::new() }
     }
 
-    /// Those of the anchors that have a usable map, in their order.
+    /// Those of the anchors that have a usable map, in their order. Only sketches that are ranked are cached.
     pub(super) fn sketches(
         &self,
         anchors: &[Arc<Anchor>],
+        is_ranked: bool,
         should_stop: &dyn Fn() -> bool,
     ) -> Result<Vec<Sketched>, ShardError> {
         let mut all = Vec::new();
@@ -66,7 +67,11 @@ impl<'a> Loader<'a> {
             } else if let Some((anchor, map)) = self.load(anchor)?
                 && let Some(summary) = &anchor.feature_map
             {
-                let cached = self.cache.insert_sketch(summary, self.kind, &map);
+                let cached = if is_ranked {
+                    self.cache.insert_sketch(summary, self.kind, &map)
+                } else {
+                    CachedSketch::of(&map)
+                };
                 // The nearest keep the map that had to be loaded for the sketch.
                 let mapped = if all.len() < PRESELECTED_MIN {
                     OnceCell::from(Some((Arc::clone(&anchor), map)))
@@ -77,6 +82,12 @@ impl<'a> Loader<'a> {
             }
         }
         Ok(all)
+    }
+
+    /// As [`MapCache::reserve_signatures`].
+    pub(super) fn reserve_signatures(&self, all: &[Sketched]) -> bool {
+        let keyed = all.iter().filter_map(|it| Some((it.anchor.feature_map.as_ref()?, &it.cached)));
+        self.cache.reserve_signatures(&Vec::from_iter(keyed), self.kind)
     }
 
     /// The candidate's whole map. If there is none, [`Self::finish`] says why.

@@ -31,6 +31,12 @@ pub(super) struct CachedSketch {
     pub(super) has_aliked: bool,
 }
 
+impl CachedSketch {
+    pub(super) fn of(map: &CachedMap) -> Arc<Self> {
+        Arc::new(Self { sketch: MapSketch::of(&map.map), has_aliked: map.has_aliked })
+    }
+}
+
 /// A map's hash, and whether its ALIKED part is meant.
 type Key = ([u8; 32], bool);
 
@@ -135,12 +141,30 @@ impl MapCache {
         kind: FeatureKind,
         map: &CachedMap,
     ) -> Arc<CachedSketch> {
-        let sketch =
-            Arc::new(CachedSketch { sketch: MapSketch::of(&map.map), has_aliked: map.has_aliked });
+        let sketch = CachedSketch::of(map);
         let mut held = self.held.lock();
-        held.sketches.put(key(summary, kind), &sketch, sketch.sketch.size_bytes());
+        held.sketches.put(key(summary, kind), &sketch, sketch.sketch.sample_bytes());
         held.evict(self.bytes_max);
         sketch
+    }
+
+    /// Makes room for the signatures of one search's sketches, and returns whether they all fit. If not,
+    /// they would push each other out, and every search would load every map.
+    pub(super) fn reserve_signatures(
+        &self,
+        sketches: &[(&FeatureMapSummary, &Arc<CachedSketch>)],
+        kind: FeatureKind,
+    ) -> bool {
+        let bytes: usize = sketches.iter().map(|(_, it)| it.sketch.size_bytes()).sum();
+        if self.bytes_max / 2 < bytes {
+            return false;
+        }
+        let mut held = self.held.lock();
+        for &(summary, cached) in sketches {
+            held.sketches.put(key(summary, kind), cached, cached.sketch.size_bytes());
+        }
+        held.evict(self.bytes_max);
+        true
     }
 }
 
@@ -168,7 +192,7 @@ mod tests {
         let maps = Vec::from_iter((0..20).map(stored));
         let first = MapCache::new(0).insert(&maps[0], KIND).unwrap();
         let (map_bytes, sketch_bytes) =
-            (first.map.size_bytes(), MapSketch::of(&first.map).size_bytes());
+            (first.map.size_bytes(), MapSketch::of(&first.map).sample_bytes());
         let cache = MapCache::new(2 * map_bytes);
         for map in &maps {
             cache.insert_sketch(&map.summary(), KIND, &cache.insert(map, KIND).unwrap());
@@ -177,6 +201,23 @@ mod tests {
         let sketches = maps.iter().filter_map(|map| cache.sketch(&map.summary(), KIND)).count();
         assert_eq!(sketches, maps.len().min(map_bytes / sketch_bytes));
         assert_eq!(maps.iter().filter_map(|map| cache.get(&map.summary(), KIND)).count(), 1);
+    }
+
+    #[test]
+    fn a_cache_without_room_for_all_signatures_keeps_all_samples() {
+        let maps = Vec::from_iter((0..10).map(stored));
+        let summaries = Vec::from_iter(maps.iter().map(FeatureMap::summary));
+        let one = MapSketch::of(&MapCache::new(0).insert(&maps[0], KIND).unwrap().map);
+        for (bytes, fits) in [(10 * one.sample_bytes(), false), (10 * one.size_bytes(), true)] {
+            let cache = MapCache::new(2 * bytes);
+            let sketches = Vec::from_iter(maps.iter().map(|map| {
+                cache.insert_sketch(&map.summary(), KIND, &cache.insert(map, KIND).unwrap())
+            }));
+            let all = Vec::from_iter(summaries.iter().zip(&sketches));
+            assert_eq!(cache.reserve_signatures(&all, KIND), fits);
+            assert!(summaries.iter().all(|it| cache.sketch(it, KIND).is_some()));
+            assert_eq!(cache.held.lock().sketches.bytes, bytes);
+        }
     }
 
     #[test]
