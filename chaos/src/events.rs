@@ -257,6 +257,9 @@ pub struct Sample {
     pub leaders_per_zone: BTreeMap<String, u32>,
     /// Shards led by each node, by name, the catalog among them.
     pub leaders_per_node: BTreeMap<String, u32>,
+    /// Shards with a replica in each zone, the catalog aside. A drill does not record it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shards_per_zone: BTreeMap<String, u32>,
     /// Shards that nobody leads.
     pub shards_without_leader: u32,
     /// Replicas that should live and do not.

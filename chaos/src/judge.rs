@@ -17,6 +17,7 @@ mod overload;
 mod promises;
 mod regions;
 mod resources;
+mod spreading;
 mod summary;
 mod sums;
 mod timeline;

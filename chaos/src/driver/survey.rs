@@ -3,7 +3,7 @@
 //! Nodes that are cut off from each other see different things. Each is asked by itself, past the
 //! proxies; the one that sees most nodes is believed, and of two leaders the one of the later term.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anchorhold_client::admin_v1;
@@ -129,6 +129,13 @@ impl ProcessDriver {
         let replicas = best.shards.iter().flat_map(|shard| &shard.replicas);
         let missing = replicas.filter(|replica| !replica.live).count();
         sample.replicas_missing = u32::try_from(missing).unwrap_or(u32::MAX);
+        for shard in best.shards.iter().filter(|shard| shard.shard_id != 0) {
+            let names = shard.replicas.iter().filter_map(|replica| best.ids.get(&replica.node_id));
+            let zones = names.filter_map(|name| Some(self.node(name).ok()?.zone.clone()));
+            for zone in BTreeSet::from_iter(zones) {
+                *sample.shards_per_zone.entry(zone).or_default() += 1;
+            }
+        }
         for (shard, name) in &leaders {
             *sample.leaders_per_node.entry(name.clone()).or_default() += 1;
             // The catalog stays where it is: nobody evens that out.

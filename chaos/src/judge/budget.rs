@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::collect::FinalState;
 use super::gaps::{Streams, Window};
 use super::names::{BUDGETS, Budget};
+use super::spreading::{even_since, pace_percent};
 use super::timeline::Story;
 use super::traffic::Traffic;
 use crate::events::{Canary, FaultEvent, Sample};
@@ -40,10 +41,9 @@ pub(super) fn faults(story: &Story, traffic: &Traffic, state: &FinalState) -> Ve
         let replication = replicated(fault, story);
         let rebuilt = rebuilt(fault, story);
         let spreads = rebuilt.is_some() || story.drill.is_some();
-        let spread = fault.healed_ns.filter(|_| spreads).and_then(|healed_ns| {
-            let until_ns = next_fault_ns(fault, story).unwrap_or(u64::MAX);
-            story.time_until(healed_ns, until_ns, |sample| is_even(sample, zones))
-        });
+        let after = if spreads { samples_after(fault, story) } else { Vec::new() };
+        let even_ns = even_since(&after, zones).or(after.last().map(|(at_ns, _)| *at_ns));
+        let spread = even_ns.zip(fault.healed_ns).map(|(even_ns, healed_ns)| even_ns - healed_ns);
         let spreading = spread.zip(fault.healed_ns).and_then(|(took, healed_ns)| {
             traffic.times_in(healed_ns, healed_ns.saturating_add(took))
         });
@@ -67,6 +67,7 @@ pub(super) fn faults(story: &Story, traffic: &Traffic, state: &FinalState) -> Ve
             ("before_p99_ms", before),
             ("spreading_p99_ms", spreading),
             ("spreading_p99_percent", percent),
+            ("spreading_pace_percent", pace_percent(&after)),
         ];
         let measures = measures.map(|(name, ns)| (name, ns.map(|ns| ns as f64 / 1e6)));
         let measures = measures.into_iter().chain(times);
@@ -149,18 +150,11 @@ fn rebuilt(fault: &FaultEvent, story: &Story) -> Option<u64> {
     (was_missing && !is_missing).then(|| story.time_until(applied_ns, healed_ns, whole)).flatten()
 }
 
-/// Whether each of so many zones leads its share: within a tenth, or as nearly as whole shards allow.
-fn is_even(sample: &Sample, zones: usize) -> bool {
-    if let Some(is_spread) = sample.leaders_spread {
-        return is_spread;
-    }
-    let led: u32 = sample.leaders_per_zone.values().sum();
-    let share = f64::from(led) / zones.max(1) as f64;
-    let is_near = |led: &u32| {
-        let off = (f64::from(*led) - share).abs();
-        off <= share / 10.0 || off < 1.0
-    };
-    sample.leaders_per_zone.len() == zones && sample.leaders_per_zone.values().all(is_near)
+/// The samples from a fault's heal until the next fault.
+fn samples_after<'a>(fault: &FaultEvent, story: &'a Story) -> Vec<&'a (u64, Sample)> {
+    let after =
+        fault.healed_ns.unwrap_or(u64::MAX)..next_fault_ns(fault, story).unwrap_or(u64::MAX);
+    story.samples.iter().filter(|(at_ns, _)| after.contains(at_ns)).collect()
 }
 
 /// Sums the faults up by kind.
@@ -251,7 +245,9 @@ pub(super) fn never_reached(
         // After the last one the run ends, perhaps before the time is up.
         let looked_ms = (last_ns - healed_ns) as f64 / 1e6;
         let is_over = |longest: f64| next_ns.is_some() || longest <= looked_ms;
-        if longest("spread_ms").is_some_and(is_over) && !is_even(last, zones) {
+        let mut answered = samples_after(fault, story);
+        answered.retain(|(_, sample)| sample.answered);
+        if longest("spread_ms").is_some_and(is_over) && even_since(&answered, zones).is_none() {
             never.push(format!("{at}: leaderships were not spread again for {looked_ms:.0} ms"));
         }
         // If all had been there before, one is missing now for another reason.

@@ -67,7 +67,7 @@ invariants! {
     PinnedStaysHome "pinned_stays_home" "No node outside a pinned region serves that region's anchors, or has any of their fields in a file or log.";
     RollbackUntilFinalized "rollback_until_finalized" "The previous release reads an upgraded node's data until the cluster is finalized, and refuses it afterwards.";
     UpgradeKeepsServing "upgrade_keeps_serving" "During a rolling upgrade no call fails, except reads that are sent to one chosen node.";
-    ResourcesLevelOff "resources_level_off" "Memory, disk usage and the number of open files stop growing on the node that gets no faults.";
+    ResourcesLevelOff "resources_level_off" "Memory, disk usage and the numbers of shards and open files stop growing on the node that gets no faults.";
 }
 
 impl Invariant {
@@ -211,6 +211,11 @@ pub const BUDGETS: &[Budget] = &[
     Budget {
         name: "spreading_p99_percent",
         text: "write p99 during rebalancing, in percent of that before the fault",
+    },
+    Budget {
+        name: "spreading_pace_percent",
+        text: "the most shards that moved a replica into one zone within a second after a fault, \
+               in percent of all shards",
     },
     Budget { name: "write_ms", text: "latency of acknowledged writes over the whole run" },
     Budget { name: "read_ms", text: "latency of answered reads over the whole run" },

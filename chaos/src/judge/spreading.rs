@@ -1,0 +1,105 @@
+//! Measures how leaders and replicas spread over the zones again after a fault.
+//!
+//! Input is the samples from the fault's heal until the next fault. Not here: budgets (`budget`).
+
+use crate::events::Sample;
+
+/// A leader leaves with a replica that moves for balance, and the next plan makes up for it. So a
+/// balance is lost only if more samples than these in a row miss it.
+const UNEVEN_SAMPLES_MAX: usize = 2;
+
+/// The time from which the leaders stayed spread over so many zones; `None` if they are not in the end.
+pub(super) fn even_since(samples: &[&(u64, Sample)], zones: usize) -> Option<u64> {
+    let (mut since, mut even, mut uneven) = (None, 0, 0);
+    for (at_ns, sample) in samples {
+        if sample.answered && is_even(sample, zones) {
+            (since, even, uneven) = (since.or(Some(*at_ns)), even + 1, 0);
+            continue;
+        }
+        uneven += 1;
+        // A drill has judged each sample itself.
+        let has_lasted = UNEVEN_SAMPLES_MAX < even && sample.leaders_spread.is_none();
+        if !has_lasted || UNEVEN_SAMPLES_MAX < uneven {
+            (since, even) = (None, 0);
+        }
+    }
+    since
+}
+
+/// Whether each of so many zones leads its share: within a tenth, or as nearly as whole shards allow.
+fn is_even(sample: &Sample, zones: usize) -> bool {
+    if let Some(is_spread) = sample.leaders_spread {
+        return is_spread;
+    }
+    let led: u32 = sample.leaders_per_zone.values().sum();
+    let share = f64::from(led) / zones.max(1) as f64;
+    let is_near = |led: &u32| {
+        let off = (f64::from(*led) - share).abs();
+        off <= share / 10.0 || off < 1.0
+    };
+    sample.leaders_per_zone.len() == zones && sample.leaders_per_zone.values().all(is_near)
+}
+
+/// The most shards that got their first replica in one zone within a second, in percent of all shards.
+/// `None` if no two samples have counted replicas.
+pub(super) fn pace_percent(samples: &[&(u64, Sample)]) -> Option<f64> {
+    let counted = Vec::from_iter(samples.iter().filter(|(_, it)| !it.shards_per_zone.is_empty()));
+    let paces = counted.windows(2).filter_map(|pair| {
+        let ((from_ns, before), (until_ns, after)) = (pair[0], pair[1]);
+        let gains = after.shards_per_zone.iter().map(|(zone, shards)| {
+            shards.saturating_sub(before.shards_per_zone.get(zone).copied().unwrap_or(0))
+        });
+        let shards = after.leaders_per_zone.values().sum::<u32>() + after.shards_without_leader;
+        let seconds = (until_ns.saturating_sub(*from_ns) as f64 / 1e9).max(1.0);
+        Some(100.0 * f64::from(gains.max()?) / f64::from(shards.max(1)) / seconds)
+    });
+    paces.reduce(f64::max)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND_NS: u64 = 1_000_000_000;
+
+    fn sample(at_s: u64, leaders: [u32; 3], shards: [u32; 3]) -> (u64, Sample) {
+        let by_zone = |counts: [u32; 3]| {
+            let zones = ["a", "b", "c"].map(str::to_owned).into_iter();
+            zones.zip(counts).filter(|(_, count)| 0 < *count).collect()
+        };
+        let (leaders_per_zone, shards_per_zone) = (by_zone(leaders), by_zone(shards));
+        let sample = Sample { leaders_per_zone, shards_per_zone, ..Sample::default() };
+        (at_s * SECOND_NS, Sample { answered: true, ..sample })
+    }
+
+    #[test]
+    fn a_balance_that_has_lasted_survives_a_move_but_not_a_lasting_loss() {
+        let since_s = |seconds: &str| {
+            let leaders =
+                seconds.chars().map(|it| if it == '=' { [10, 9, 9] } else { [10, 10, 8] });
+            let samples =
+                Vec::from_iter((0..).zip(leaders).map(|(at, it)| sample(at, it, [28; 3])));
+            even_since(&Vec::from_iter(&samples), 3).map(|ns| ns / SECOND_NS)
+        };
+        assert_eq!(since_s("..===.==."), Some(2));
+        assert_eq!(since_s("..===..."), None);
+        assert_eq!(since_s("..===...="), Some(8));
+        assert_eq!(since_s("..=.=.=."), None);
+        assert_eq!(since_s(".."), None);
+    }
+
+    #[test]
+    fn the_pace_is_that_of_the_fastest_second() {
+        let pace = |counts: &[(u64, u32)]| {
+            let samples = counts.iter().map(|(at, it)| sample(*at, [10, 10, 0], [20, 20, *it]));
+            pace_percent(&Vec::from_iter(&Vec::from_iter(samples)))
+        };
+        assert_eq!(pace(&[(0, 20), (1, 20)]), Some(0.0));
+        assert_eq!(pace(&[(0, 0), (1, 2), (2, 6), (3, 8)]), Some(20.0));
+        assert_eq!(pace(&[(0, 0), (1, 20)]), Some(100.0));
+        assert_eq!(pace(&[(0, 0), (4, 16)]), Some(20.0));
+        // Runs of earlier releases have no counts.
+        let old = [0, 1].map(|at| sample(at, [8; 3], [0; 3]));
+        assert_eq!(pace_percent(&Vec::from_iter(&old)), None);
+    }
+}
