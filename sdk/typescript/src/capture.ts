@@ -4,6 +4,7 @@
 // exceed that. `sdk/traces` specifies the rules for all SDKs.
 
 import type { Vector3 } from "./api.gen.js";
+import { Continuity } from "./continuity.js";
 import { type AnyFrame, cameraOrientation, copyToSend, type Frame, shrinkToSend } from "./frames.js";
 import { conjugate, difference, plain, rotate, type XrPose } from "./poses.js";
 import { isNear } from "./schedule.js";
@@ -27,6 +28,8 @@ const SURROUNDINGS_STEP_M = 0.15;
 const SURROUNDINGS_STEP_DEG = 10;
 const SURROUNDINGS_MAX = 48;
 const SURROUNDINGS_ENOUGH = 24;
+/** Until the anchor is placed, tracked frames are this far apart: most users never host. */
+const UNPLACED_INTERVAL_MS = 350;
 /** In Base64, this leaves 110 kB of a message for the poses and the anchor. */
 const BYTES_MAX = 12_500_000;
 const SIDE_STEP_PX = 16;
@@ -35,6 +38,8 @@ interface KeptFrame {
   frame: AnyFrame;
   /** Towards the anchor, for a frame of the arc. */
   direction?: Vector3 | undefined;
+  /** A later image must still show that no jump came before it. */
+  isUnconfirmed?: boolean | undefined;
 }
 
 type Lens = Pick<Frame, "camera" | "screenOrientation">;
@@ -56,6 +61,14 @@ export class Capture {
   private isInView = false;
   /** Whether a frame of the surroundings was dropped for lack of space. */
   private isFull = false;
+  private stage: "open" | "needs_rescan" | "ended" = "open";
+  private continuity = new Continuity();
+  private interruptionCount = 0;
+  /** Whether all that is in doubt happened before the anchor was placed. */
+  private isAnchorNewer = false;
+  /** The time that `track` got last, and what that was at the last frame that was wanted and added. */
+  private timeMs = NaN;
+  private addedMs = NaN;
 
   /** `at` is where the user put the anchor. Or call `place` later. */
   constructor(at?: XrPose, { surroundings = true }: CaptureOptions = {}) {
@@ -65,7 +78,7 @@ export class Capture {
 
   /** Those of the arc and of the surroundings, in the order of time. */
   get frames(): AnyFrame[] {
-    return this.kept.map(({ frame }) => frame);
+    return this.kept.flatMap(({ frame, isUnconfirmed }) => (isUnconfirmed ? [] : frame));
   }
 
   /** From 0 to 1, which takes 8 frames on an arc of 30°. The surroundings do not count. */
@@ -82,28 +95,68 @@ export class Capture {
 
   /** Whether the user should walk and look around: it has fewer than 24 frames of the surroundings, and takes more. */
   get needsSurroundings(): boolean {
-    return !this.isFull && this.surroundings().length < Math.min(SURROUNDINGS_ENOUGH, this.surroundingsMax);
+    return this.stage !== "ended" && !this.isFull && this.surroundings().length < Math.min(SURROUNDINGS_ENOUGH, this.surroundingsMax);
+  }
+
+  /** How often it was interrupted. When this grows, refresh the session's resolvers. */
+  get interruptions(): number {
+    return this.interruptionCount;
+  }
+
+  /** Whether an interruption has dropped the anchor. Ask the user to place it again. */
+  get needsRescan(): boolean {
+    return this.stage === "needs_rescan";
+  }
+
+  /** Whether tracking may have jumped, and the next image will decide. Create no link meanwhile. */
+  get suspectsJump(): boolean {
+    return this.continuity.doubt === "strong";
   }
 
   /** Sets where the user put the anchor. If it is moved, frames that no longer fit its arc become surroundings. */
   place(at: XrPose): void {
-    this.at = plain(at).position;
-    for (const kept of this.kept.splice(0)) this.kept.push(kept.direction ? this.classify(kept.frame) : kept);
+    if (this.stage === "ended") this.clear();
+    [this.isAnchorNewer, this.at, this.stage] = [true, plain(at).position, "open"];
+    for (const kept of this.kept.splice(0)) this.kept.push(kept.direction ? { ...this.classify(kept.frame), isUnconfirmed: kept.isUnconfirmed } : kept);
     this.trim();
   }
 
-  /** Whether `add` would keep a frame with this pose. Ask before reading pixels from the GPU. */
-  wants(pose: XrPose): boolean {
-    const direction = this.direction(this.lens, pose);
-    this.isInView = direction !== undefined;
-    return this.arcTakes(direction) || this.surroundingsTake(pose);
+  /**
+   * Call it for every frame of a live session, before `wants`, with the frame's time on a steady clock. While tracking is lost, give no pose.
+   *
+   * After a loss or a jump of the position, the capture wants an image. It is interrupted unless that shows the pose to be right.
+   * Until the anchor is placed, it wants at most three images a second.
+   */
+  track(pose: XrPose | undefined, timeMs: number): void {
+    this.timeMs = timeMs;
+    if (this.continuity.advance(pose && plain(pose).position, timeMs)) this.isAnchorNewer = false;
   }
 
-  /** Keeps a copy of the frame if `wants` says so, and returns whether it did. */
+  /**
+   * Call it if later poses may not fit the earlier ones. With a complete arc, the capture keeps its frames and takes no more: host them
+   * with the pose that `place` got. Otherwise it drops its frames and its anchor.
+   */
+  interrupt(): void {
+    this.continuity = new Continuity();
+    this.dropOneSide(false);
+  }
+
+  /** Whether `add` has a use for a frame with this pose. Ask before reading pixels from the GPU. */
+  wants(pose: XrPose): boolean {
+    return this.takes(pose) || (this.continuity.doubt !== "none" && !this.isPaused());
+  }
+
+  /** Keeps a copy of the frame if it adds to the arc or the surroundings, and returns whether it did. */
   add(frame: AnyFrame): boolean {
     this.lens = { camera: { ...frame.camera }, screenOrientation: frame.screenOrientation };
     if (!this.wants(frame.pose)) return false;
-    this.kept.push(this.classify(copyToSend(frame)));
+    const copy = copyToSend(frame);
+    if (!this.continuity.accepts(copy, this.isAnchorNewer)) this.dropOneSide(this.isAnchorNewer);
+    const [{ isUnconfirmed }, isTaken] = [this.continuity, this.takes(frame.pose)];
+    for (const kept of this.kept) kept.isUnconfirmed &&= isUnconfirmed;
+    [this.addedMs, this.isAnchorNewer] = [this.timeMs, false];
+    if (!isTaken) return false;
+    this.kept.push({ ...this.classify(copy), isUnconfirmed });
     const arc = this.arc();
     if (arc.length > ARC_FRAMES_MAX) {
       const dropped = arc[leastUseful(arc)];
@@ -116,6 +169,29 @@ export class Capture {
   /** `frames` as the file for `anchorhold localize --session`. It holds the images. */
   record(): string {
     return sessionFile(this.frames);
+  }
+
+  private dropOneSide(isBeforeAnchor: boolean): void {
+    this.interruptionCount += 1;
+    this.kept = this.kept.filter(({ isUnconfirmed }) => !isUnconfirmed);
+    if (this.at && !isBeforeAnchor) this.stage = this.progress === 1 ? "ended" : "needs_rescan";
+    if (this.stage === "needs_rescan") this.at = undefined;
+    if (this.stage !== "ended") this.clear();
+  }
+
+  private clear(): void {
+    [this.kept, this.isFull, this.isInView] = [[], false, false];
+  }
+
+  private isPaused(): boolean {
+    const waitedMs = this.timeMs - this.addedMs;
+    return this.stage === "ended" || (!this.at && waitedMs >= 0 && waitedMs < UNPLACED_INTERVAL_MS);
+  }
+
+  private takes(pose: XrPose): boolean {
+    const direction = this.direction(this.lens, pose);
+    this.isInView = direction !== undefined;
+    return !this.isPaused() && (this.arcTakes(direction) || this.surroundingsTake(pose));
   }
 
   private arc(): Vector3[] {
@@ -156,7 +232,7 @@ export class Capture {
   /** Drops the oldest surroundings until the frames fit a request. */
   private trim(): void {
     for (const oldest of this.surroundings()) {
-      const bytes = this.frames.reduce((sum, { pixels, jpeg }) => sum + Math.max(pixels?.length ?? 0, jpeg?.length ?? 0), 0);
+      const bytes = this.kept.reduce((sum, { frame: { pixels, jpeg } }) => sum + Math.max(pixels?.length ?? 0, jpeg?.length ?? 0), 0);
       if (this.surroundings().length <= this.surroundingsMax && bytes <= BYTES_MAX) return;
       this.kept.splice(this.kept.indexOf(oldest), 1);
       this.isFull = true;

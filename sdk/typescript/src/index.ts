@@ -1,7 +1,9 @@
 // Client for Anchorhold, a distributed store of spatial anchors. Start with `Client`.
 
+export { AnchoredSpace, type PlatformAnchor } from "./anchored-space.js";
 export type * from "./api.gen.js";
 export { fromBase64, toBase64 } from "./base64.js";
+export { CameraReader } from "./camera-reader.js";
 export { Capture, type CaptureHint, type CaptureOptions } from "./capture.js";
 export { Client, type WriteOptions } from "./client.js";
 export { Device, type DeviceMode, type DeviceOptions, type Downloaded, type DownloadOptions, type MapState, type MapStore } from "./device.js";

@@ -61,7 +61,7 @@ test("a track follows its trace", () => {
 });
 
 test("a capture follows its trace", () => {
-  let capture, frame, mm, deg;
+  let capture, frame, mm, deg, ms = 0;
   check("capture", (number, has) => {
     if (has("new")) {
       const [width, height] = [number("width"), number("height")];
@@ -70,10 +70,13 @@ test("a capture follows its trace", () => {
       [capture, mm, deg] = [new Capture(undefined, { surroundings: has("surroundings") }), 0, 0];
     }
     if (has("place")) capture.place(poseAt(number("mm"), 0, number("ahead_mm")));
+    if (has("interrupt")) capture.interrupt();
+    if (has("state")) return [capture.interruptions, capture.needsRescan];
     if (has("list")) return capture.frames.map(({ pose, camera }) => `${Math.round(1000 * pose.position.x)}:${camera.width}`);
     let marks = "";
     for (let index = 0; index < number("frames"); index++) {
       [mm, deg] = [mm + number("mm"), deg + number("deg")];
+      if (has("ms")) capture.track(poseAt(mm, deg), (ms += number("ms")));
       marks += capture.add({ ...frame, pose: poseAt(mm, deg) }) ? "x" : ".";
     }
     return [`[${marks}]`, capture.frames.length, Math.round(1000 * capture.progress), capture.hint, capture.needsSurroundings];

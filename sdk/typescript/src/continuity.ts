@@ -1,0 +1,70 @@
+// Decides whether the poses of a session still fit the earlier ones. The positions raise a doubt, and the next image settles it.
+
+import type { Vector3 } from "./api.gen.js";
+import type { AnyFrame, Frame } from "./frames.js";
+import { BASELINE_M_MIN, checkParallax } from "./parallax.js";
+import { difference, distance } from "./poses.js";
+
+/** A step is as expected if it ends within this distance. */
+const STEP_TOLERANCE_M = 0.04;
+const STILL_M_MAX = 0.001;
+const RECENT_FRAMES_MAX = 8;
+const ZERO: Vector3 = { x: 0, y: 0, z: 0 };
+
+export class Continuity {
+  /** A `weak` doubt, as after a stalled frame, is a jump only if the images say so. A `strong` one is a jump unless they refute it. */
+  doubt: "none" | "weak" | "strong" = "none";
+  /** The images have shown the direction of a doubted step. Its length will show after the next step. */
+  isUnconfirmed = false;
+  private last: { position: Vector3; timeMs: number } | undefined;
+  /** The last step that moved the camera. Its duration is infinite once the camera stands. */
+  private step = ZERO;
+  private stepMs = Infinity;
+  private recent: Frame[] = [];
+
+  /** Takes the next position, or none while tracking is lost. Returns whether that raises a doubt. */
+  advance(position: Vector3 | undefined, timeMs: number): boolean {
+    const { last } = this;
+    if (position) this.last = { position, timeMs };
+    if (!last) return false;
+    const doubt = position ? this.takeStep(difference(position, last.position), timeMs - last.timeMs) : "strong";
+    if (doubt !== "none" && this.doubt !== "strong") this.doubt = doubt;
+    return doubt !== "none";
+  }
+
+  /** Settles the doubt, and returns whether the frame fits the earlier ones. With `isFinal`, nothing may stay unconfirmed. */
+  accepts(frame: AnyFrame, isFinal: boolean): boolean {
+    const fits = this.fits(frame) && !(isFinal && this.isUnconfirmed);
+    if (!fits) [this.recent, this.isUnconfirmed] = [[], false];
+    if (frame.pixels && this.last) this.recent = [...this.recent, frame].slice(-RECENT_FRAMES_MAX);
+    this.doubt = "none";
+    return fits;
+  }
+
+  private takeStep(step: Vector3, stepMs: number): Continuity["doubt"] {
+    const [before, share] = [this.step, stepMs / this.stepMs];
+    if (distance(step, ZERO) < STILL_M_MAX) {
+      this.stepMs = Infinity;
+      return "none";
+    }
+    [this.step, this.stepMs] = [step, stepMs];
+    const equals = (expected: Vector3): boolean => distance(step, expected) < STEP_TOLERANCE_M;
+    const keepsVelocity = equals({ x: share * before.x, y: share * before.y, z: share * before.z });
+    if (keepsVelocity && equals(before)) return "none";
+    return keepsVelocity || equals(before) || equals(ZERO) ? "weak" : "strong";
+  }
+
+  private fits(frame: AnyFrame): boolean {
+    const hasMoved = this.recent.every(({ pose }) => distance(pose.position, frame.pose.position) >= BASELINE_M_MIN);
+    const mustConfirm = this.isUnconfirmed && hasMoved;
+    if (this.doubt === "none" && !mustConfirm) return true;
+    const parallax = frame.pixels ? checkParallax(this.recent, frame) : "unknown";
+    if (mustConfirm) {
+      this.isUnconfirmed = false;
+      return parallax === "fits";
+    }
+    if (this.doubt === "weak") return parallax !== "wrong_length";
+    this.isUnconfirmed ||= parallax === "direction_fits";
+    return parallax === "fits" || parallax === "direction_fits";
+  }
+}
