@@ -4,9 +4,9 @@
 import assert from "node:assert/strict";
 import { Client, type Frame, grayFromRgba, type Intrinsics, type Resolved, type XrPose } from "anchorhold";
 import type { Page } from "playwright-core";
+import { LIVING_ROOM, PLANT } from "../../examples/notes/src/room/living-room.js";
 import { compose, distance, inverse, product } from "../../sdk/typescript/src/poses.js";
 import { type Demo, launchBrowser, shows, signIn, startDemo } from "../test/demo.js";
-import { LIVING_ROOM, PLANT } from "./picture/living-room.js";
 import { render } from "./picture/render.js";
 
 const OUTPUT = "../docs/images/overview.jpg";

@@ -4,7 +4,7 @@
 // The mirror says which exist, and the resolver says where they are. A device keeps the places that were found, with
 // their notes, and draws them without a network.
 
-import { type Anchor, Capture, type Client, type Device, type Frame, link, type Mirror, type Resolved, type Resolver, type Vector3, type XrPose } from "anchorhold";
+import { type Anchor, Capture, type Client, type Device, type Frame, link, type Link, type Mirror, type Resolved, type Resolver, type Vector3, type XrPose } from "anchorhold";
 import { messageOf, reasonOf } from "./errors.js";
 import { newAlias, type NewAnchor, Outbox, type Unsent } from "./outbox.js";
 import { distance, type View } from "./view.js";
@@ -25,6 +25,13 @@ export interface Item {
   unsent?: Unsent;
 }
 
+/** Where a note goes. It is linked when the user taps, because tracking may jump while they type. */
+export interface NoteSpot {
+  at: Vector3;
+  place: Item["anchor"];
+  link: Link;
+}
+
 export interface BoardListener {
   /** `items` has changed, or whether the mirror is live. */
   onChange: () => void;
@@ -33,9 +40,13 @@ export interface BoardListener {
 
 /** Keeps this app's anchors apart from the account's others. */
 const TAG = "notes";
+const SCAN_AGAIN = "The phone lost track of the room. Add the place, and scan again.";
 const RANGE_M = 100;
 /** A resolve by position allows for this much of a place's own error. */
 const ACCURACY_M_MAX = 50;
+/** A fix that has moved this much more than its accuracy starts a new search. */
+const MOVED_M_MAX = 25;
+const METERS_PER_DEG = 111_320;
 /** How long a delete waits for the network. */
 const DELETE_TIMEOUT_MS = 300_000;
 
@@ -46,7 +57,17 @@ export function isPlace(anchor: Anchor): boolean {
 /** Empty if the fix is good enough for a new place. */
 export function fixWarning({ accuracyM }: Position): string {
   if (accuracyM <= ACCURACY_M_MAX) return "";
-  return `Your position may be ${Math.round(accuracyM)} m off, so others may not find a place that you add. Allow the precise location, and start the camera once it is better.`;
+  return `Your position may be ${Math.round(accuracyM)} m off, so others may not find a place that you add. Allow the precise location, or wait until it is better.`;
+}
+
+function metersBetween(a: Position, b: Position): number {
+  const eastDeg = ((a.longitudeDeg - b.longitudeDeg + 540) % 360) - 180;
+  return METERS_PER_DEG * Math.hypot(a.latitudeDeg - b.latitudeDeg, eastDeg * Math.cos((a.latitudeDeg * Math.PI) / 180));
+}
+
+/** It stays the same when the item is sent. */
+function keyOf({ anchor }: Pick<Item, "anchor">): string {
+  return anchor.alias || anchor.id;
 }
 
 function upright(position: Vector3): XrPose {
@@ -54,8 +75,8 @@ function upright(position: Vector3): XrPose {
 }
 
 export class Board {
-  readonly mirror: Mirror;
-  readonly resolver: Resolver;
+  mirror: Mirror;
+  resolver: Resolver;
   readonly outbox: Outbox;
   items: Item[] = [];
   /** Set while the user walks around a new place. */
@@ -65,6 +86,15 @@ export class Board {
   private readonly placedAt = new Map<string, Vector3>();
   /** Keeps the surroundings from before the user adds a place. Nothing of it is sent until then. */
   private nextCapture = new Capture();
+  /** Where items were before tracking jumped. They are drawn there until their place is found again, but take no notes. */
+  private readonly stalePoses = new Map<string, XrPose>();
+  /** How often tracking may have jumped. */
+  private jumps = 0;
+  private lastView: { pose: XrPose | undefined; timeMs: number } = { pose: undefined, timeMs: 0 };
+  /** The fix of the resolver and the mirror. */
+  private searchedAt: Position;
+  /** The anchors of the mirror before this one, until this one is live. */
+  private earlierAnchors: ReadonlyMap<string, Anchor> | undefined;
   private placeIds = "";
   private refusal: Error | undefined;
   /** `again` means that the mirror has changed during the download. */
@@ -74,14 +104,11 @@ export class Board {
   private hasFailed = false;
 
   constructor(
-    private readonly client: Client, private readonly device: Device | undefined, private readonly user: string, private readonly here: Position,
+    private readonly client: Client, private readonly device: Device | undefined, private readonly user: string, public here: Position,
     private readonly listener: BoardListener,
   ) {
-    const { accuracyM, ...geo } = here;
-    const filter = { tagsAll: [TAG] };
-    this.resolver = client.resolver({ position: { geo, accuracyM, rangeM: RANGE_M }, filter, linkedFilter: filter }, { device });
-    // Other users' private notes never arrive: the cluster hides them from this token.
-    this.mirror = client.mirror({ region: { sphere: { horizontal: { geo }, radiusM: accuracyM + RANGE_M } }, filter }, () => this.changed());
+    this.searchedAt = here;
+    [this.resolver, this.mirror] = this.search();
     this.outbox = new Outbox(client, device, user, {
       isOnline: () => this.mirror.live,
       hasArrived: (alias) => [...this.mirror.anchors.values()].some((anchor) => anchor.alias === alias),
@@ -93,7 +120,7 @@ export class Board {
   /** By id. Until a node has answered, they are those of earlier visits. */
   get anchors(): ReadonlyMap<string, Anchor> {
     if (this.isBlocked()) return new Map();
-    return this.device && !this.hasBeenLive ? this.device.anchors : this.mirror.anchors;
+    return this.device && !this.hasBeenLive ? this.device.anchors : this.earlierAnchors ?? this.mirror.anchors;
   }
 
   /** The places that the camera has found, and that still exist. */
@@ -103,17 +130,30 @@ export class Board {
 
   /** The places that can take a note, with their poses. */
   get places(): { anchor: Item["anchor"]; pose: XrPose }[] {
+    if (this.nextCapture.suspectsJump) return [];
     return this.items.flatMap((item) => {
-      const pose = item.isPlace && !item.unsent?.problem && this.poseOf(item);
+      const pose = item.isPlace && !item.unsent?.problem && this.currentPoseOf(item);
       return pose ? { anchor: item.anchor, pose } : [];
     });
   }
 
   /** Where to draw a place or a note. The resolver learns later than the mirror that a place is gone. */
-  poseOf({ anchor, isOrphan }: Item): XrPose | undefined {
-    const placed = this.placedAt.get(anchor.alias);
-    // The resolver needs only the id and the links.
-    return isOrphan ? undefined : this.resolver.poseOf(anchor as Anchor) ?? (placed && upright(placed));
+  poseOf(item: Item): XrPose | undefined {
+    return item.isOrphan ? undefined : this.currentPoseOf(item) ?? this.stalePoses.get(keyOf(item));
+  }
+
+  /** Takes a new fix. The search starts anew if the fix leaves its area, or is far better. */
+  moveTo(here: Position): void {
+    this.here = here;
+    const { accuracyM } = this.searchedAt;
+    const hasLeft = metersBetween(here, this.searchedAt) > Math.max(accuracyM, here.accuracyM) + MOVED_M_MAX;
+    if (!hasLeft && accuracyM <= Math.max(ACCURACY_M_MAX, 2 * here.accuracyM)) return;
+    this.keepStalePoses();
+    this.resolver.reset();
+    this.mirror.close();
+    this.earlierAnchors ??= this.mirror.anchors;
+    this.searchedAt = here;
+    [this.resolver, this.mirror] = this.search();
   }
 
   /** Updates `items`. Call it when the device's anchors have changed. */
@@ -131,33 +171,32 @@ export class Board {
   }
 
   /** Call it for every view. It reads few of the images, since the capture and the resolver want few. */
-  see(view: View): void {
+  see(view: View | undefined, timeMs: number): void {
+    const capture = this.scan?.capture ?? this.nextCapture;
+    const { interruptions } = capture;
+    this.lastView = { pose: view?.pose ?? this.lastView.pose, timeMs };
+    capture.track(view?.pose, timeMs);
+    if (!view) {
+      this.resolver.refresh();
+      return;
+    }
     let frame: Frame | undefined;
     const read = (): Frame => (frame ??= view.read());
-    const capture = this.scan?.capture ?? this.nextCapture;
     if (capture.wants(view.pose)) capture.add(read());
-    if (this.scan) {
-      if (capture.hint === "done" && !capture.needsSurroundings) this.hostPlace();
-    } else if (this.mayFind() && this.resolver.wants(view.pose)) {
-      this.resolver.add(read()).then(() => {
-        if (this.hasFailed) this.listener.onMessage("");
-        this.hasFailed = false;
-      }, (error: unknown) => {
-        this.hasFailed = this.mirror.live;
-        if (this.hasFailed) this.listener.onMessage(messageOf(error));
-      });
+    if (capture.needsRescan) {
+      this.endScan();
+      this.listener.onMessage(SCAN_AGAIN);
     }
-  }
-
-  /** Tracking is lost, and may return with a jump. */
-  interrupt(): void {
-    this.nextCapture = new Capture();
-    this.resolver.refresh();
+    if (capture.hint === "done" && !capture.needsSurroundings) this.hostPlace();
+    if (capture.interruptions > interruptions) this.noteJump();
+    if (!this.scan && this.mayFind() && this.resolver.wants(view.pose)) this.resolve(read());
   }
 
   reset(): void {
+    if (this.scan) this.listener.onMessage(SCAN_AGAIN);
     this.scan = undefined;
     this.nextCapture = new Capture();
+    this.stalePoses.clear();
     this.placedAt.clear();
     this.resolver.reset();
   }
@@ -171,34 +210,42 @@ export class Board {
   }
 
   close(): void {
+    this.scan = undefined;
     this.mirror.close();
     this.outbox.close();
   }
 
   startScan(at: Vector3): void {
-    this.listener.onMessage(fixWarning(this.here));
     this.nextCapture.place(upright(at));
     this.scan = { at, capture: this.nextCapture };
     this.nextCapture = new Capture();
   }
 
+  /** The next capture goes on from the last view, so that it misses no jump. */
+  endScan(): void {
+    this.nextCapture.track(this.lastView.pose, this.lastView.timeMs);
+    if (this.scan?.capture.suspectsJump) this.nextCapture.track(undefined, this.lastView.timeMs);
+    this.scan = undefined;
+  }
+
   hostPlace(): void {
     if (!this.scan) return;
     const [{ at, capture }, { accuracyM, ...geo }] = [this.scan, this.here];
-    this.scan = undefined;
+    this.endScan();
     this.create(at, { pose: { geo }, accuracy: { horizontalM: accuracyM } }, { frames: capture.frames, at: upright(at) });
   }
 
-  /** Attaches the note to the nearest place, if there is one. It needs no right to that, so the place may be another user's. */
-  leaveNote(at: Vector3, text: string, isPrivate: boolean): boolean {
+  /** Links a point to the nearest place, if there is one. That needs no right, so the place may be another user's. */
+  spotAt(at: Vector3): NoteSpot | undefined {
     const [place] = this.places.sort((a, b) => distance(a.pose.position, at) - distance(b.pose.position, at));
+    return place && { at, place: place.anchor, link: link(place.anchor, place.pose, upright(at)) };
+  }
+
+  /** Returns whether the spot's place still exists. */
+  leaveNote(spot: NoteSpot, text: string, isPrivate: boolean): boolean {
+    const place = this.items.find((item) => keyOf(item) === keyOf({ anchor: spot.place }))?.anchor;
     if (!place) return false;
-    this.create(at, {
-      pose: place.anchor.pose,
-      properties: { text },
-      links: [link(place.anchor, place.pose, upright(at))],
-      audience: isPrivate ? ["creator"] : [],
-    });
+    this.create(spot.at, { pose: place.pose, properties: { text }, links: [{ ...spot.link, anchorId: place.id }], audience: isPrivate ? ["creator"] : [] });
     return true;
   }
 
@@ -208,6 +255,54 @@ export class Board {
     this.client.deleteAnchor(anchor.id, { timeoutMs: DELETE_TIMEOUT_MS })
       .catch((error: unknown) => this.listener.onMessage(messageOf(error)))
       .finally(() => (this.deletesInFlight -= 1));
+  }
+
+  private search(): [Resolver, Mirror] {
+    const [{ client, device }, { accuracyM, ...geo }, filter] = [this, this.here, { tagsAll: [TAG] }];
+    return [
+      client.resolver({ position: { geo, accuracyM, rangeM: RANGE_M }, filter, linkedFilter: filter }, { device }),
+      // Other users' private notes never arrive: the cluster hides them from this token.
+      client.mirror({ region: { sphere: { horizontal: { geo }, radiusM: accuracyM + RANGE_M } }, filter }, () => this.changed()),
+    ];
+  }
+
+  private resolve(frame: Frame): void {
+    const { jumps } = this;
+    this.resolver.add(frame).then(() => {
+      if (jumps !== this.jumps) this.findAgain();
+      if (this.hasFailed) this.listener.onMessage("");
+      this.hasFailed = false;
+    }, (error: unknown) => {
+      this.hasFailed = this.mirror.live;
+      if (this.hasFailed) this.listener.onMessage(messageOf(error));
+    });
+  }
+
+  private currentPoseOf({ anchor }: Item): XrPose | undefined {
+    const placed = this.placedAt.get(anchor.alias);
+    // The resolver needs only the id and the links.
+    return this.resolver.poseOf(anchor as Anchor) ?? (placed && upright(placed));
+  }
+
+  private keepStalePoses(): void {
+    for (const item of this.items) {
+      const pose = this.currentPoseOf(item);
+      if (pose) this.stalePoses.set(keyOf(item), pose);
+    }
+  }
+
+  private noteJump(): void {
+    this.jumps += 1;
+    for (const [alias, at] of this.placedAt) this.stalePoses.set(alias, upright(at));
+    this.placedAt.clear();
+    this.findAgain();
+  }
+
+  /** A search that has found nothing keeps its frame in flight, or jumps could starve it on a slow link. */
+  private findAgain(): void {
+    this.keepStalePoses();
+    if (this.resolver.anchors.length > 0) this.resolver.reset();
+    else this.resolver.refresh();
   }
 
   /** The stored anchor comes back through the mirror, as other users' anchors do. */
@@ -245,6 +340,7 @@ export class Board {
 
   private changed(): void {
     this.hasBeenLive ||= this.mirror.live;
+    if (this.mirror.live) this.earlierAnchors = undefined;
     this.updateDevice();
     const placeIds = [...this.mirror.anchors.values()].filter(isPlace).map(({ id }) => id).join();
     // A resolver that rests would take up to 10 s to look for a new place.

@@ -7,9 +7,11 @@ import { messageOf } from "./errors.js";
 import { Overlay } from "./overlay.js";
 import { playRecording, RECORDED_AT } from "./recording.js";
 import { signIn } from "./sign-in.js";
-import { hasWebXr, runWebXr } from "./webxr.js";
+import { hasWebXr, runWebXr, startWebXr } from "./webxr.js";
 
 let gps: Position | undefined;
+/** Set while the phone's camera runs. */
+let liveBoard: Board | undefined;
 
 /** The first visit leads to the second, which has another reference space. */
 async function play(recording: "host" | "resolve", overlay: Overlay): Promise<void> {
@@ -21,22 +23,46 @@ async function play(recording: "host" | "resolve", overlay: Overlay): Promise<vo
   await play("resolve", overlay);
 }
 
-async function run(source: string | undefined): Promise<void> {
-  const recording = source === "host" || source === "resolve" ? source : undefined;
-  const [user, here] = [inputById("user").value.trim(), recording ? RECORDED_AT : gps];
-  if (!here) return;
+async function withOverlay(here: () => Position, show: (overlay: Overlay) => Promise<void>): Promise<void> {
+  const user = inputById("user").value.trim();
   const session: { board?: Board } = {};
   const client = await signIn(user, (error) => session.board?.refuse(error));
   const device = await openDevice(client, user, () => session.board?.list());
-  const overlay = new Overlay(client, device, user, here);
+  const overlay = new Overlay(client, device, user, here());
   session.board = overlay.board;
-  document.body.className = "live";
   try {
-    await (recording ? play(recording, overlay) : runWebXr(byId("overlay"), overlay));
+    await show(overlay);
   } finally {
     session.board = undefined;
     overlay.close();
     device?.close();
+  }
+}
+
+/** The session comes first: a browser grants it only within seconds of the click, and the module may take longer. */
+async function runCamera(firstFix: Position): Promise<void> {
+  document.body.className = "live loading";
+  setText("hint", "Loading…");
+  const ar = await startWebXr(byId("overlay"));
+  let hasEnded = false;
+  void ar.ended.then(() => (hasEnded = true));
+  try {
+    await withOverlay(() => gps ?? firstFix, async (overlay) => {
+      document.body.className = "live";
+      liveBoard = overlay.board;
+      if (!hasEnded) await runWebXr(ar, overlay);
+    });
+  } finally {
+    liveBoard = undefined;
+    await ar.session.end().catch(() => undefined);
+  }
+}
+
+async function run(source: string | undefined): Promise<void> {
+  try {
+    if (source === "host" || source === "resolve") await withOverlay(() => RECORDED_AT, (overlay) => play(source, overlay));
+    else if (gps) await runCamera(gps);
+  } finally {
     document.body.className = "";
   }
 }
@@ -56,6 +82,7 @@ if (await hasWebXr()) {
   byId("camera").hidden = false;
   navigator.geolocation.watchPosition(({ coords }) => {
     gps = { latitudeDeg: coords.latitude, longitudeDeg: coords.longitude, accuracyM: coords.accuracy };
+    liveBoard?.moveTo(gps);
     setText("fix", fixWarning(gps));
     setText("camera", "Start the camera");
     byId("camera").removeAttribute("disabled");

@@ -1,7 +1,7 @@
 // What lies over the camera's picture: the notes where they belong, a hint, and the controls.
 
 import type { CaptureHint, Client, Device, ResolverHint, Vector3 } from "anchorhold";
-import { Board, isPlace, type Item, type Position } from "./board.js";
+import { Board, fixWarning, isPlace, type Item, type NoteSpot, type Position } from "./board.js";
 import { byId, el, inputById, setText } from "./dom.js";
 import { moveTo, stackCards } from "./pins.js";
 import type { CameraListener, View } from "./view.js";
@@ -18,6 +18,7 @@ const SEARCH_HINTS: Record<ResolverHint, string> = {
   move_sideways: "Almost there. Step aside, and show more of the room.",
   done: "Looking for the place…",
 };
+const LOST_HINT = "Move the phone slowly, until it knows where it is.";
 /** From this progress on, the user may stop early. The place is then found from fewer directions. */
 const PROGRESS_MIN = 0.5;
 /** Stacking the cards needs a layout of the page, which is too slow for every frame. */
@@ -29,7 +30,7 @@ export class Overlay implements CameraListener {
   private stackedAtMs = -Infinity;
   private aim: Vector3 | undefined;
   /** Where the note goes that is being written. */
-  private draftAt: Vector3 | undefined;
+  private draftAt: NoteSpot | undefined;
 
   constructor(client: Client, device: Device | undefined, private readonly user: string, here: Position) {
     const board = (this.board = new Board(client, device, user, here, { onChange: () => this.list(), onMessage: (text) => setText("message", text) }));
@@ -39,8 +40,8 @@ export class Overlay implements CameraListener {
       if (this.aim) board.startScan(this.aim);
     };
     byId("save-place").onclick = () => board.hostPlace();
-    byId("cancel-scan").onclick = () => (board.scan = undefined);
-    byId("add-note").onclick = () => this.draft(this.aim);
+    byId("cancel-scan").onclick = () => board.endScan();
+    byId("add-note").onclick = () => this.draft(this.aim && board.spotAt(this.aim));
     byId("cancel-note").onclick = () => this.draft(undefined);
     byId("draft").onsubmit = (event) => {
       event.preventDefault();
@@ -50,7 +51,7 @@ export class Overlay implements CameraListener {
       this.draft(undefined);
     };
     board.list();
-    this.onView(undefined);
+    this.onView(undefined, 0);
   }
 
   readonly onReset = (): void => {
@@ -58,18 +59,18 @@ export class Overlay implements CameraListener {
     this.draft(undefined);
   };
 
-  readonly onView = (view: View | undefined): void => {
+  readonly onView = (view: View | undefined, timeMs: number): void => {
     const { board } = this;
-    if (view) board.see(view);
-    else board.interrupt();
+    board.see(view, timeMs);
     this.aim = view?.aim;
     for (const [item, pin] of this.pins) moveTo(pin, view, board.poseOf(item)?.position);
     if (performance.now() - this.stackedAtMs >= STACK_INTERVAL_MS) {
       stackCards(this.pins.values());
       this.stackedAtMs = performance.now();
     }
-    moveTo(byId("aim"), view, board.scan?.at ?? this.draftAt ?? this.aim);
+    moveTo(byId("aim"), view, board.scan?.at ?? this.draftAt?.at ?? this.aim);
     setText("hint", this.hint(view));
+    setText("coarse", fixWarning(board.here));
     const progress = board.scan?.capture.progress ?? 0;
     byId("progress").setAttribute("value", String(progress));
     byId("search-progress").setAttribute("value", String(board.resolver.progress));
@@ -80,6 +81,11 @@ export class Overlay implements CameraListener {
     byId("add-place").toggleAttribute("disabled", !this.aim || board.outbox.isFull);
     byId("add-note").toggleAttribute("disabled", !this.aim || board.outbox.isFull || board.places.length === 0);
   };
+
+  get pointsToHold(): Vector3[] {
+    const { scan, places } = this.board;
+    return scan ? [scan.at] : places.map(({ pose }) => pose.position);
+  }
 
   /** Whether the hint asks the user to show the surroundings of a new place. */
   get asksForSurroundings(): boolean {
@@ -93,13 +99,14 @@ export class Overlay implements CameraListener {
 
   private hint(view: View | undefined): string {
     const { scan, outbox, mirror, deletesInFlight, found, anchors, resolver } = this.board;
+    if (scan && !view) return LOST_HINT;
     if (scan?.capture.hint === "move_sideways" && scan.capture.progress >= PROGRESS_MIN) return "Walk further, or save now.";
     if (scan) return SCAN_HINTS[scan.capture.hint];
     if (deletesInFlight > 0) return "Deleting…";
     if (outbox.isFull) return "Too much is not sent yet. Go online, or delete some of it.";
     const isSavingPlace = [...outbox.entries.values()].some(({ place, problem }) => place && !problem);
     if (isSavingPlace) return mirror.live ? "Saving the place…" : "Saving the place when the network is back.";
-    if (!view) return "Move the phone slowly, until it knows where it is.";
+    if (!view) return LOST_HINT;
     if (found.length > 0) return this.draftAt ? "The note goes to the marked spot." : "Aim at where a note should go.";
     if (![...anchors.values()].some(isPlace)) return "Aim at a surface with a pattern, and add a place.";
     // Until something is recognized, a warning may tell why.
@@ -107,7 +114,7 @@ export class Overlay implements CameraListener {
     return warning ?? SEARCH_HINTS[resolver.hint];
   }
 
-  private draft(at: Vector3 | undefined): void {
+  private draft(at: NoteSpot | undefined): void {
     this.draftAt = at;
     byId("draft").hidden = !at;
     if (at) byId("text").focus();

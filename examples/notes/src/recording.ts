@@ -1,7 +1,8 @@
 // A stand-in for the camera: plays one of two walks through a rendered room. Your app does not need it.
 
 import { type Frame, grayFromRgba, sleep } from "anchorhold";
-import { hit, type Lens, type Origin, pointIn, poseIn, rayOf, render, stanceOf, type Xyz } from "./room.js";
+import { clipFromRoom, hit, type Lens, type Origin, pointIn, poseIn, rayOf, stanceOf, type Xyz } from "./room.js";
+import { prepareRoom } from "./room/draw.js";
 import type { CameraListener } from "./view.js";
 
 /** The walks have no position. All users of the demo meet here. */
@@ -25,20 +26,27 @@ export async function playRecording(
   name: keyof typeof WALKS, canvas: HTMLCanvasElement, listener: CameraListener & { asksForSurroundings: boolean }, signal: AbortSignal,
 ): Promise<void> {
   const { origin, eyeAt } = WALKS[name];
+  const gl = canvas.getContext("webgl2", { antialias: false });
+  if (!gl) throw new Error("This browser has no WebGL 2.");
+  const draw = prepareRoom(gl);
   let [aim, away] = [SPOT, 0];
   for (let tick = 0; !signal.aborted; tick++) {
     const paused = sleep(TICK_MS);
     away = Math.min(1, Math.max(0, away + (listener.asksForSurroundings ? 1 : -1) / TICKS_A_GLANCE));
     const target: Xyz = [away * Math.sin(tick / 12), (1 - away) * SPOT[1], 1.5 * away];
     const [lens, stance] = [lensOfWindow(), stanceOf(eyeAt(-Math.cos((Math.PI * tick) / TICKS_A_WAY)), target)];
-    const [{ width, height, focal, cx, cy }, rgba] = [lens, render(stance, lens, "top-down")];
-    Object.assign(canvas, { width, height, hidden: false }).getContext("2d")?.putImageData(new ImageData(rgba, width), 0, 0);
+    const { width, height, focal, cx, cy } = lens;
+    if (canvas.hidden || canvas.width !== width || canvas.height !== height) Object.assign(canvas, { width, height, hidden: false });
+    draw(clipFromRoom(stance, lens), width, height);
+    // Reading every picture also keeps a slow GPU from falling behind.
+    const rgba = new Uint8Array(4 * width * height);
+    gl.readPixels(0, 0, width, height, gl.RGBA, gl.UNSIGNED_BYTE, rgba);
     canvas.onclick = ({ offsetX, offsetY }) => {
       aim = hit(stance.eye, rayOf(stance, lens, (offsetX / canvas.clientWidth) * width, (offsetY / canvas.clientHeight) * height)) ?? aim;
     };
     const [pose, camera] = [poseIn(origin, stance), { width, height, fx: focal, fy: focal, cx, cy }];
-    const read = (): Frame => ({ pixels: grayFromRgba(rgba, width, "top-down"), camera, pose });
-    listener.onView({ pose, lens: camera, aim: pointIn(origin, aim), read });
+    const read = (): Frame => ({ pixels: grayFromRgba(rgba, width, "bottom-up"), camera, pose });
+    listener.onView({ pose, lens: camera, aim: pointIn(origin, aim), read }, tick * TICK_MS);
     await paused;
     // A slow machine still gets to its other tasks.
     await sleep(0);

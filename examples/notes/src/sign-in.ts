@@ -9,7 +9,7 @@ interface Grant {
 }
 
 const GRANT_TIMEOUT_MS = 30_000;
-/** How long a start waits for the backend if it can do without. A WebXR session must begin within seconds of the click. */
+/** How long a start waits for the backend if it can do without. */
 const START_WAIT_MS = 1500;
 
 /** The backend's answer for a user who was blocked or erased. */

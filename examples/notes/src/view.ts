@@ -17,9 +17,11 @@ export interface View {
 
 export interface CameraListener {
   /** Without a view, the camera does not know where it is. */
-  onView: (view: View | undefined) => void;
+  onView: (view: View | undefined, timeMs: number) => void;
   /** All earlier poses are void. */
   onReset: () => void;
+  /** The points that should stay with the room when the tracker corrects itself. */
+  readonly pointsToHold: Vector3[];
 }
 
 function product(a: Quaternion, b: Quaternion): Quaternion {

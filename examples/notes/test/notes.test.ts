@@ -3,79 +3,26 @@
 // ANCHORHOLD_LONG cuts the link for a minute. SCREENSHOTS names a folder for pictures of the pages.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
 import { get, type IncomingMessage } from "node:http";
 import { join } from "node:path";
 import { test, type TestContext } from "node:test";
 import { type Anchor, Client, sleep } from "anchorhold";
-import type { Browser, Page } from "playwright-core";
-import { type Demo, launchBrowser, shows, startDemo } from "../../../console/test/demo.js";
+import type { Page } from "playwright-core";
+import { shows } from "../../../console/test/demo.js";
 import type { Unsent } from "../src/outbox.js";
 import { rayOf, stanceOf, type Xyz } from "../src/room.js";
+import { anchorsOf, type App, GPS, MODULE, openPage, press, startApp } from "./app.js";
 import { LENS } from "./lens.js";
-import { Link } from "./link.js";
-
-interface App {
-  url: string;
-  /** Not through the link. */
-  backend: string;
-  link: Link;
-  browser: Browser;
-  /** With the API key, and not through the link. */
-  client: Client;
-  complaints: string[];
-}
+import { walk } from "./scans.js";
 
 type Step = [name: string, body: (step: TestContext) => Promise<unknown>];
 
 const CUT_MS = process.env.ANCHORHOLD_LONG ? 60_000 : 4000;
-const MODULE = process.env.ANCHORHOLD_DEVICE_MODULE;
-const GPS = { latitude: 46.948, longitude: 7.4474, accuracy: 12 };
-const SCREEN = { width: LENS.width * 0.44, height: LENS.height * 0.44 };
-/** Both notes are on the wall. */
-const [PLACE, SHARED, PRIVATE]: [Xyz, Xyz, Xyz] = [[0, 1.1, 0], [0.22, 1.8, 0], [-0.3, 1.35, 0]];
+/** The shared note is on the wall, and the private one on the painting. */
+const [PLACE, SHARED, PRIVATE]: [Xyz, Xyz, Xyz] = [[0, 1.1, 0], [0.22, 1.8, 0], [-0.3, 1.35, 0.034]];
 const EYE: Xyz = [0.5, 1.6, 2.5];
 const MARKUP = "<img src=x onerror=alert(1)><b>bold</b>";
-
-async function startBackend(context: TestContext, demo: Demo, endpoint: string): Promise<string> {
-  const env = { ANCHORHOLD_ENDPOINTS: endpoint, ANCHORHOLD_API_KEY: demo.apiKey, PORT: "0", ANCHORHOLD_DEVICE_MODULE: MODULE };
-  const backend = spawn(process.execPath, [".build/backend.js"], { env, stdio: ["ignore", "pipe", "inherit"] });
-  context.after(() => backend.kill());
-  const [line] = await Promise.race([once(backend.stdout, "data"), once(backend, "close")]) as [unknown];
-  return new URL(String(line).trim()).href;
-}
-
-async function startApp(context: TestContext): Promise<App> {
-  const link = new Link();
-  context.after(() => link.close());
-  const url = await link.open(() => Number(new URL(backend).port));
-  const demo = await startDemo("latitude,longitude\n0,0\n", `cors_origins=["${url}"]`);
-  context.after(() => demo.stop());
-  const node = new URL(demo.console_url);
-  const backend = await startBackend(context, demo, await link.open(() => Number(node.port)));
-  const browser = await launchBrowser();
-  context.after(() => browser.close());
-  return { url, backend, link, browser, client: new Client({ endpoints: node.origin, token: demo.apiKey }), complaints: [] };
-}
-
-/** Only the kind `device` gets the module. An `iphone` has no WebXR. */
-async function openPage(app: App, kind: "phone" | "device" | "iphone" | "laptop", user: string): Promise<Page> {
-  const viewport = kind !== "laptop" ? { width: Math.round(SCREEN.width), height: Math.round(SCREEN.height) } : { width: 960, height: 640 };
-  const page = await app.browser.newPage({ viewport, geolocation: GPS, permissions: ["geolocation"] });
-  page.setDefaultTimeout(60_000);
-  page.on("pageerror", (error) => app.complaints.push(String(error)));
-  if (kind !== "device") await page.route("**/*.wasm", (route) => route.fulfill({ status: 404 }));
-  if (kind === "phone" || kind === "device") await page.addInitScript(`(() => { ${readFileSync(".build/phone.js", "utf8")} })()`);
-  await page.goto(`${app.url}/?secret=1`);
-  await page.getByLabel("Your name").fill(user);
-  return page;
-}
-
-function press(page: Page, name: string): Promise<void> {
-  return page.getByRole("button", { name }).click();
-}
 
 function look(page: Page, eye: Xyz, target: Xyz): Promise<void> {
   return page.evaluate(([from, to]) => phone.look(from, to), [eye, target] as const);
@@ -130,12 +77,6 @@ async function mirrors(page: Page, count: string, cards: string[]): Promise<void
   await shows(page, "summary", `Live${count}`);
   for (const card of cards) await page.locator("#list", { hasText: card }).waitFor({ state: "attached" });
   assert.deepEqual((await page.locator("#list .card").allTextContents()).sort(), cards.toSorted());
-}
-
-async function anchorsOf({ client }: App): Promise<Anchor[]> {
-  const anchors = [];
-  for await (const anchor of client.listAnchors({ filter: { tagsAll: ["notes"] } })) anchors.push(anchor);
-  return anchors;
 }
 
 async function hostThroughACut(app: App, alice: Page, bob: Page, context: TestContext): Promise<void> {
@@ -321,7 +262,7 @@ async function addAPlaceOffline(app: App, page: Page, bob: Page, context: TestCo
   await press(page, "Add a place");
   for (let step = 1; step < 6; step++) await look(page, [0.5 - 0.22 * step, 1.5 + 0.04 * (step % 3), 2.4], PLACE);
   await press(page, "Save now");
-  await look(page, EYE, SHARED);
+  await page.evaluate((moves) => phone.play(moves), walk([[-0.6, 1.58, 2.4], PLACE], [EYE, SHARED]));
   await leaveNote(page, "At the new place", false);
   await untilUnsent(page, context, ["map", "note"]);
   await reload(page, 2);
@@ -476,7 +417,7 @@ async function waitForABetterFix(app: App): Promise<void> {
 }
 
 await test("the notes app", { timeout: 900_000 }, async (context) => {
-  const app = await startApp(context);
+  const app = await startApp((cleanup) => context.after(cleanup), "slow");
   const [alice, bob] = [await openPage(app, "phone", "alice"), await openPage(app, "phone", "bob")];
   await screenshot(alice, "start");
   await alice.evaluate(() => phone.setOrigin(0.4, [0.5, -1.4, -2]));

@@ -1,6 +1,6 @@
-// The furnished room in the README's picture. The floor is y = 0, and the wall behind the sofa is z = 0.
+// The furnished room of the recordings, the tests and the README's picture. The floor is y = 0, and the wall behind the sofa is z = 0.
 
-import { type Field, type Group, group, length, type Solid, type Triple, triple } from "./render.js";
+import { type Field, type Group, group, length, type Solid, type Triple, triple } from "./solids.js";
 
 type Paint = Field<Triple>;
 
@@ -27,7 +27,7 @@ function noise(u: number, v: number): number {
   return row(b) * (b + 1 - v) + row(b + 1) * (v - b);
 }
 
-const tint = (color: Triple, factor: number): Triple => triple((channel) => color[channel] * factor);
+const tint = (color: Triple, factor: number): Triple => [color[0] * factor, color[1] * factor, color[2] * factor];
 const pick = (a: number, b: number): Triple => [BLUE, RUST, GOLD, SAND, DARK, WHITE][Math.floor(6 * hash(a, b))] ?? WHITE;
 const cloth = (color: Triple): Paint => (x, y, z) => tint(color, 0.97 + 0.08 * noise(70 * (x + z), 70 * (y + z)));
 const wood: Paint = (x, y, z) => tint([176, 124, 80], 0.88 + 0.22 * noise(4 * x, 50 * (y + z)));
