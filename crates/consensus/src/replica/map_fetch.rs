@@ -41,7 +41,7 @@ pub(crate) async fn answer(parts: &NodeParts, call: &[u8]) -> Result<Bytes, Wire
     if !parts.maps.store.contains(file.hash) {
         return Ok(Bytes::new());
     }
-    parts.snapshot_pace.take(bytes.into()).await;
+    parts.snapshot_pace.take(file.bytes.into()).await;
     Ok(match parts.seams.offload.blocking(|| parts.maps.store.read(&file)) {
         Ok(content) => content.unwrap_or_default().into(),
         Err(error) => error.to_string().into(),
