@@ -477,7 +477,7 @@ mod tests {
     fn zones_are_even_within_a_tenth_or_as_nearly_as_shards_allow() {
         let are_even = |led| {
             let EventKind::Sample(sample) = sample(0, 0, led).kind else { unreachable!() };
-            is_even(&sample, 3)
+            even_since(&[&(0, sample)], 3).is_some()
         };
         assert!([[8, 8, 8], [2, 1, 1], [9, 10, 11]].into_iter().all(are_even));
         assert!(![[7, 8, 9], [3, 1, 1], [12, 12, 0]].into_iter().any(are_even));
