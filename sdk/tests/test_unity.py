@@ -263,8 +263,8 @@ class Sample(unittest.TestCase):
         for shot in shots:
             self.update(shot, screen)
 
-    def update(self, shot, screen="portrait"):
-        self.phone("update", frame=display_frame(self.phone, shot, screen))
+    def update(self, shot, screen="portrait", seconds=2):
+        self.phone("update", frame=display_frame(self.phone, shot, screen), seconds=seconds)
 
     def marker(self):
         """Where the anchor is drawn, or None."""
@@ -341,7 +341,7 @@ class Sample(unittest.TestCase):
         self.assertIsNone(self.marker())
         self.check_wall()
 
-    def test_a_quick_move_keeps_the_capture_and_the_marker_and_a_relocalization_does_not(self):
+    def test_a_quick_move_keeps_a_whole_arc_and_the_marker_and_a_relocalization_does_not(self):
         def interrupt(*reasons):
             for reason in reasons:
                 self.phone("state", state="SessionInitializing", reason=reason)
@@ -351,11 +351,42 @@ class Sample(unittest.TestCase):
 
         self.capture_wall()
         interrupt("ExcessiveMotion")
+        self.assertRegex(self.phone("status")["hint"], "scan again")
+        self.capture_arc()
+        interrupt("ExcessiveMotion")
+        self.look_around(range(3))
+        self.assertEqual(self.phone("status"), {"hint": "", "progress": 1, "frames": 8})
         self.phone("resolve", id=self.phone("host"))
         self.check_wall()
         self.assertIsNotNone(interrupt("ExcessiveMotion", "InsufficientLight"))
         self.assertIsNone(interrupt("ExcessiveMotion", "Relocalizing"))
         self.check_wall()
+
+    def test_a_jump_that_the_platform_anchor_does_not_follow_asks_for_another_scan(self) -> None:
+        self.capture_wall()
+        for session in harness.HOSTING, rigid((0.1, 0, 0)) @ harness.HOSTING:
+            self.assertNotRegex(self.phone("status")["hint"], "scan again")
+            self.update(wall_shot(session, 20), seconds=0.06)
+        self.assertRegex(self.phone("status")["hint"], "scan again")
+
+    def test_the_capture_and_the_marker_follow_the_platform_anchor(self) -> None:
+        self.capture_wall()
+        shifted = rigid((0.3, 0, 0)) @ harness.HOSTING
+        self.phone("anchor", pose=self.numbers(shifted @ harness.ANCHOR))
+        for degrees in 15, 10, 0, -5:
+            self.update(wall_shot(shifted, degrees))
+        self.phone("resolve", id=self.phone("host"))
+        self.reset_session()
+        self.check_wall()
+        moved = rigid((0, 0, 0.3)) @ self.marker()
+        self.phone("anchor", pose=self.numbers(moved))
+        np.testing.assert_allclose(self.marker(), moved, atol=0.001)
+
+    def test_before_the_tap_at_most_three_images_are_taken_in_a_second(self) -> None:
+        before, shot = self.phone("look")["images"], wall_shot(harness.HOSTING, 0)
+        for step in range(10):
+            self.update(shot._replace(pose=rigid((0.16 * step, 0, 1.5))), seconds=0.1)
+        self.assertEqual(self.phone("look")["images"] - before, 3)
 
     def look_around(self, steps: range) -> None:
         """Walks along the wall, with the anchor out of view."""

@@ -40,6 +40,8 @@ namespace Anchorhold
         // In Base64, this leaves 110 kB of a message for the poses and the anchor.
         private const int BytesMax = 12_500_000;
         private const int SideStepPx = 16;
+        // Until the anchor is placed, tracked frames are this far apart: most users never host.
+        private const double UnplacedIntervalS = 0.35;
 
         private readonly int surroundingsLimit;
         // A frame of the arc has its direction towards the anchor.
@@ -51,6 +53,11 @@ namespace Anchorhold
         private bool isInView;
         // Whether a frame of the surroundings was dropped for lack of space.
         private bool isFull;
+        // Whether an interruption came after the arc was complete.
+        private bool hasEnded;
+        private Motion motion = new();
+        // The time that Track got last, and what that was at the last kept frame.
+        private double? timeS, keptTimeS;
 
         /// <param name="at">Where the user put the anchor, in the space of the frames.</param>
         public Capture(UnityPose at) : this(at, surroundings: true)
@@ -68,10 +75,16 @@ namespace Anchorhold
         public double Progress => Math.Min(1, Math.Min((kept.Count - Surroundings()) / ArcFramesEnough, ArcDeg(Arc()) / ArcDegEnough));
 
         /// <summary>Whether the user should walk and look around: it has fewer than 24 frames of the surroundings, and takes more.</summary>
-        public bool NeedsSurroundings => !isFull && Surroundings() < Math.Min(SurroundingsEnough, surroundingsLimit);
+        public bool NeedsSurroundings => !hasEnded && !isFull && Surroundings() < Math.Min(SurroundingsEnough, surroundingsLimit);
 
         /// <summary>For the pose that <see cref="Wants"/> or <see cref="Add"/> got last.</summary>
         public CaptureHint Hint => Progress >= 1 ? CaptureHint.Done : isInView ? CaptureHint.MoveSideways : CaptureHint.LookAtAnchor;
+
+        /// <summary>How often it was interrupted. When this grows, refresh the session's resolvers.</summary>
+        public int Interruptions { get; private set; }
+
+        /// <summary>Whether an interruption has dropped the anchor. Ask the user to place it again.</summary>
+        public bool NeedsRescan { get; private set; }
 
         /// <summary><see cref="Frames"/> as the file for `anchorhold localize --session`. It holds the images.</summary>
         public string Record() => SessionFile(Frames);
@@ -79,11 +92,36 @@ namespace Anchorhold
         /// <summary>Sets where the user put the anchor. If it is moved, frames that no longer fit its arc become surroundings.</summary>
         public void Place(UnityPose at)
         {
-            this.at = at.Position;
+            if (hasEnded) Clear();
+            (this.at, hasEnded, NeedsRescan) = (at.Position, false, false);
             var before = kept.ToArray();
             kept.Clear();
             foreach (var it in before) kept.Add(it.Direction == null ? it : Classify(it.Frame));
             Trim();
+        }
+
+        /// <summary>
+        /// Call it for every frame of a live session, before <see cref="Wants"/>, with the frame's time on a steady clock. It calls
+        /// <see cref="Interrupt"/> if the position jumps. Until the anchor is placed, it also limits the capture to three frames a second.
+        /// </summary>
+        public void Track(UnityPose pose, TimeSpan time)
+        {
+            timeS = time.TotalSeconds;
+            if (motion.Advance(pose.Position, time.TotalSeconds)) Interrupt();
+        }
+
+        /// <summary>
+        /// Call it when tracking is lost, because later poses may not fit the earlier ones. With a complete arc, the capture keeps its frames
+        /// and takes no more: host them with the pose that <see cref="Place"/> got. Otherwise it drops its frames and its anchor.
+        /// </summary>
+        public void Interrupt()
+        {
+            Interruptions++;
+            (motion, hasEnded) = (new(), Progress >= 1);
+            if (hasEnded) return;
+            NeedsRescan |= at != null;
+            at = null;
+            Clear();
         }
 
         /// <summary>Whether <see cref="Add"/> would keep a frame with this pose. Ask before acquiring the image.</summary>
@@ -91,6 +129,7 @@ namespace Anchorhold
         {
             var direction = Direction(camera, sensorTurn, pose);
             isInView = direction != null;
+            if (hasEnded || (at == null && timeS - keptTimeS is >= 0 and < UnplacedIntervalS)) return false;
             return ArcTakes(direction) || SurroundingsTake(pose);
         }
 
@@ -100,6 +139,7 @@ namespace Anchorhold
             (camera, sensorTurn) = (frame.Camera, frame.SensorTurn);
             if (!Wants(frame.Pose)) return false;
             kept.Add(Classify(frame.CopyToSend()));
+            keptTimeS = timeS;
             if (Arc() is { Count: > ArcFramesMax } arc)
             {
                 var dropped = arc[LeastUseful(arc)];
@@ -115,6 +155,12 @@ namespace Anchorhold
             var file = Json.Tree(new Api.BuildMapRequest { Frames = seen });
             file["format"] = "anchorhold.session/1";
             return System.Text.Encoding.UTF8.GetString(Json.Write(file));
+        }
+
+        private void Clear()
+        {
+            kept.Clear();
+            (isFull, isInView) = (false, false);
         }
 
         private List<Vector3> Arc() => kept.Where(it => it.Direction != null).Select(it => it.Direction!.Value).ToList();

@@ -135,6 +135,8 @@ namespace Anchorhold
             return shrunk != this ? shrunk : new Frame((byte[])Pixels.Clone(), (byte[]?)Jpeg?.Clone(), Camera, Pose, screen);
         }
 
+        internal Frame WithPose(UnityPose pose) => new(Pixels, Jpeg, Camera, pose, screen);
+
         private static byte[] Gray(byte[] pixels, int width, int height)
         {
             var count = (long)width * height;

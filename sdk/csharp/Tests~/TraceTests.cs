@@ -52,7 +52,7 @@ static class TraceTests
         },
         ["a capture follows its trace"] = () =>
         {
-            var (capture, frameAt, mm, deg) = (new Capture(), (Func<UnityPose, Frame>)null, 0, 0);
+            var (capture, frameAt, mm, deg, ms) = (new Capture(), (Func<UnityPose, Frame>)null, 0, 0, 0);
             return Replay("capture", (number, has) =>
             {
                 if (has("new"))
@@ -64,11 +64,14 @@ static class TraceTests
                     (capture, mm, deg) = (new(surroundings: has("surroundings")), 0, 0);
                 }
                 if (has("place")) capture.Place(PoseAt(number("mm"), 0, number("ahead_mm")));
+                if (has("interrupt")) capture.Interrupt();
+                if (has("state")) return [capture.Interruptions, capture.NeedsRescan];
                 if (has("list")) return capture.Frames.Select(it => $"{Thousandths(it.Pose.Position.X)}:{it.Camera.Width}");
                 var marks = "";
                 for (var index = 0; index < number("frames"); index++)
                 {
                     (mm, deg) = (mm + number("mm"), deg + number("deg"));
+                    if (has("ms")) capture.Track(PoseAt(mm, deg), TimeSpan.FromMilliseconds(ms += number("ms")));
                     marks += capture.Add(frameAt(PoseAt(mm, deg))) ? "x" : ".";
                 }
                 return [$"[{marks}]", capture.Frames.Count, Thousandths(capture.Progress), capture.Hint, capture.NeedsSurroundings];

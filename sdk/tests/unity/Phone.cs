@@ -2,6 +2,7 @@
 using System;
 using System.Collections.Concurrent;
 using System.IO;
+using System.Linq;
 using System.Reflection;
 using System.Threading;
 using Newtonsoft.Json;
@@ -37,7 +38,7 @@ internal sealed class Phone
             case "connect":
                 if (sample != null) Send("OnDisable");
                 if (sample != null) Send("OnDestroy");
-                camera.transform.parent = new Transform { parent = origin, localPosition = new(0, (float)it["cameraOffsetM"], 0) };
+                camera.transform.parent = GameObject.SessionSpace = new Transform { parent = origin, localPosition = new(0, (float)it["cameraOffsetM"], 0) };
                 sample = new() { source = new PhoneCamera { cameraManager = camera }, marker = new(), endpoints = (string)it["endpoints"], token = (string)it["tokens"][0] };
                 sample.caPem = (string)it["caPem"];
                 sample.hostSurroundings = (bool?)it["hostSurroundings"] ?? sample.hostSurroundings;
@@ -63,7 +64,11 @@ internal sealed class Phone
             case "resolve":
                 sample.Resolve((string)it["id"]);
                 return null;
+            case "anchor":
+                Place(GameObject.Anchors.Single().transform, it["pose"]);
+                return null;
             case "update":
+                Time.unscaledTimeAsDouble += (double)it["seconds"];
                 Show(it["frame"]);
                 Send("Update");
                 // The pose driver runs only now, so Update has seen the pose of the frame before.

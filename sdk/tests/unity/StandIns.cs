@@ -78,9 +78,38 @@ namespace UnityEngine
         }
     }
 
+    public static class Time
+    {
+        public static double unscaledTimeAsDouble { get; internal set; }
+    }
+
+    public sealed class GameObject
+    {
+        internal static readonly List<GameObject> Anchors = new();
+        internal static Transform SessionSpace;
+
+        public GameObject(string name) => this.name = name;
+
+        public string name { get; }
+        public Transform transform { get; } = new();
+
+        /// <summary>An anchor keeps its pose in the world, and from then on moves with the XR Origin.</summary>
+        public T AddComponent<T>() where T : MonoBehaviour, new()
+        {
+            var (position, rotation) = (transform.position, transform.rotation);
+            transform.parent = SessionSpace;
+            transform.SetPositionAndRotation(position, rotation);
+            Anchors.Add(this);
+            return new T { gameObject = this };
+        }
+    }
+
     public class MonoBehaviour
     {
-        public Transform transform { get; } = new();
+        public GameObject gameObject { get; internal set; } = new("");
+        public Transform transform => gameObject.transform;
+
+        public static void Destroy(GameObject target) => GameObject.Anchors.Remove(target);
 
         public static T FindAnyObjectByType<T>() where T : MonoBehaviour => XR.ARFoundation.ARSession.InScene as T;
     }
@@ -167,6 +196,8 @@ namespace UnityEngine.XR.ARSubsystems
 {
     public enum NotTrackingReason { None, Initializing, Relocalizing, InsufficientLight, InsufficientFeatures, ExcessiveMotion, Unsupported, CameraUnavailable }
 
+    public enum TrackingState { None, Limited, Tracking }
+
     public sealed class XRSessionSubsystem
     {
         public NotTrackingReason notTrackingReason { get; internal set; }
@@ -240,6 +271,11 @@ namespace UnityEngine.XR.ARFoundation
             (state, notTrackingReason) = (next, reason);
             stateChanged?.Invoke(new(next));
         }
+    }
+
+    public sealed class ARAnchor : MonoBehaviour
+    {
+        public TrackingState trackingState { get; } = TrackingState.Tracking;
     }
 
     public sealed class ARCameraManager : MonoBehaviour

@@ -10,7 +10,7 @@ public abstract class FrameSource : MonoBehaviour
     /// <summary>The space of all poses, in meters with y up however the XR Origin is moved or scaled. Null is the world.</summary>
     public abstract Transform SessionSpace { get; }
 
-    /// <summary>Where the camera is now. It only decides whether a frame is taken, so a head's pose will do.</summary>
+    /// <summary>Where the camera is now. It only decides whether a frame is taken and whether tracking has jumped, so a head's pose will do.</summary>
     public abstract UnityPose Pose { get; }
 
     /// <summary>The latest image, with the pose of the camera that took it, at the time of that image. Null if there is none.</summary>

@@ -1,5 +1,5 @@
 // Hosts and resolves an anchor with AR Foundation 5, from the frames of a FrameSource. It is tested against stand-ins for
-// Unity's types, and has not been run in Unity.
+// Unity's types, and has not been run in Unity. Give the XR Origin an ARAnchorManager, so that it follows the tracker's corrections.
 using System;
 using System.Threading;
 using System.Threading.Tasks;
@@ -13,6 +13,8 @@ using Api = Anchorhold.Api;
 public sealed class SharedAnchor : MonoBehaviour
 {
     private const int ErrorPauseMs = 1000;
+    // A platform anchor serves the marker within this distance.
+    private const float AnchorReachM = 0.5f;
 
     [Tooltip("A PhoneCamera, or your headset's.")] public FrameSource source;
     [Tooltip("Where the user put the anchor, and where it is drawn.")] public Transform marker;
@@ -28,12 +30,16 @@ public sealed class SharedAnchor : MonoBehaviour
     private ARSession session;
     // Keeps the surroundings until StartCapture. Nothing of it is sent before HostAsync.
     private Capture nextCapture;
-    private UnityPose placed;
+    // The space of the captures, of the resolver, and of these two poses.
+    private AnchoredSpace space = new();
+    private UnityPose placed, heldAt;
+    private ARAnchor platformAnchor;
+    private bool needsRescan;
     // A call that may have created the anchor.
     private (Api.Anchor Anchor, string RequestId)? unsettled;
     private Task errorPause = Task.CompletedTask;
 
-    /// <summary>Null before StartCapture, after hosting, and once the session has a new origin.</summary>
+    /// <summary>Null before StartCapture, after hosting, and once tracking was lost too early in the scan.</summary>
     public Capture Capture { get; private set; }
 
     /// <summary>Whether the marker is at the anchor. Hide it otherwise.</summary>
@@ -45,6 +51,7 @@ public sealed class SharedAnchor : MonoBehaviour
     /// <summary>What the user should do next, or an empty text. Show it.</summary>
     public string Hint => (Capture?.Hint, resolver?.Hint) switch
     {
+        _ when needsRescan => "Tracking was lost. Place the marker, and scan again.",
         (CaptureHint.LookAtAnchor, _) => "Keep the marker in view.",
         (CaptureHint.MoveSideways, _) => "Walk sideways around the marker.",
         (CaptureHint.Done, _) => Capture.NeedsSurroundings ? "Now walk on and look around the room." : "",
@@ -66,7 +73,8 @@ public sealed class SharedAnchor : MonoBehaviour
     /// <summary>Call it once the marker is placed. Frames are then picked while the user walks around it.</summary>
     public void StartCapture()
     {
-        (placed, unsettled) = (MarkerPose(), null);
+        (placed, unsettled, needsRescan) = (space.FromSession(InSession(marker)), null, false);
+        Hold(placed);
         Capture = hostSurroundings ? nextCapture ?? new Capture() : new Capture(surroundings: false);
         Capture.Place(placed);
         nextCapture = null;
@@ -80,7 +88,7 @@ public sealed class SharedAnchor : MonoBehaviour
         try
         {
             var hosted = await client.HostAsync(frames, placed, anchor, new HostOptions { RequestId = unsettled?.RequestId }, destroyed.Token);
-            (Capture, unsettled) = (null, null);
+            (Capture, unsettled, needsRescan) = (null, null, false);
             return hosted.Anchor.Id;
         }
         catch (AnchorholdException error) when (error.OutcomeUnknown)
@@ -94,7 +102,7 @@ public sealed class SharedAnchor : MonoBehaviour
     {
         resolver?.Reset();
         resolver = client.CreateResolver(new() { Anchors = new() { Ids = { id } } });
-        IsResolved = false;
+        (IsResolved, needsRescan) = (false, false);
     }
 
     private void Awake()
@@ -113,9 +121,15 @@ public sealed class SharedAnchor : MonoBehaviour
         if (session == null) session = FindAnyObjectByType<ARSession>();
         // The reason can change while the state stays.
         if (!IsTracking && !IsInterrupted) Forget();
+        FollowAnchor();
         // In every update, because the XR Origin may have moved, and the anchor may have been deleted.
         IsResolved = false;
-        foreach (var found in resolver?.Anchors ?? Array.Empty<Resolved>()) PlaceMarker(found.Pose);
+        foreach (var found in resolver?.Anchors ?? Array.Empty<Resolved>())
+        {
+            if (Capture == null && IsTracking) Hold(found.Pose);
+            Move(marker, found.Pose);
+            IsResolved = true;
+        }
     }
 
     // Not in Update: there the camera's transform is a frame older than the image, which is 2 degrees in a quick pan.
@@ -126,10 +140,16 @@ public sealed class SharedAnchor : MonoBehaviour
         if (!IsTracking || !errorPause.IsCompleted) return;
         try
         {
+            FollowAnchor();
+            var pose = space.FromSession(source.Pose);
+            var capture = Capture ?? (nextCapture ??= new Capture());
+            var interruptions = capture.Interruptions;
+            capture.Track(pose, TimeSpan.FromSeconds(Time.unscaledTimeAsDouble));
+            if (capture.Interruptions > interruptions) resolver?.Refresh();
+            if (capture.NeedsRescan) DropCapture();
             Frame frame = null;
-            var capture = Capture ?? (hostSurroundings ? nextCapture ??= new Capture() : null);
-            if (capture != null && capture.Wants(source.Pose) && (frame = source.Take()) != null) capture.Add(frame);
-            if (resolver != null && resolver.Wants(source.Pose) && (frame ??= source.Take()) != null) await resolver.AddAsync(frame, destroyed.Token);
+            if ((hostSurroundings || Capture != null) && capture.Wants(pose) && (frame = source.Take()) != null) capture.Add(space.FromSession(frame));
+            if (resolver != null && resolver.Wants(pose) && (frame ??= source.Take()) != null) await resolver.AddAsync(space.FromSession(frame), destroyed.Token);
         }
         catch (OperationCanceledException)
         {
@@ -144,6 +164,7 @@ public sealed class SharedAnchor : MonoBehaviour
     private void OnDestroy()
     {
         ARSession.stateChanged -= OnSessionStateChanged;
+        ReleaseAnchor();
         destroyed.Cancel();
         client?.Dispose();
     }
@@ -152,13 +173,39 @@ public sealed class SharedAnchor : MonoBehaviour
     {
         // Tracking may return with a jump.
         nextCapture = null;
+        Capture?.Interrupt();
+        if (Capture is { NeedsRescan: true }) DropCapture();
         if (IsTracking) resolver?.Refresh();
         else if (!IsInterrupted) Forget();
     }
 
+    private void DropCapture() => (Capture, needsRescan) = (null, needsRescan || Capture != null);
+
+    private void Hold(UnityPose pose)
+    {
+        if (platformAnchor != null && (pose.Position - heldAt.Position).Length() < AnchorReachM) return;
+        ReleaseAnchor();
+        var holder = new GameObject("Anchorhold anchor");
+        Move(holder.transform, pose);
+        (platformAnchor, heldAt) = (holder.AddComponent<ARAnchor>(), pose);
+    }
+
+    private void FollowAnchor()
+    {
+        if (platformAnchor != null && platformAnchor.trackingState == TrackingState.Tracking) space.Update(heldAt, InSession(platformAnchor.transform));
+    }
+
+    private void ReleaseAnchor()
+    {
+        if (platformAnchor != null) Destroy(platformAnchor.gameObject);
+        platformAnchor = null;
+    }
+
     private void Forget()
     {
-        Capture = null;
+        DropCapture();
+        ReleaseAnchor();
+        space = new();
         resolver?.Reset();
         IsResolved = false;
     }
@@ -171,16 +218,16 @@ public sealed class SharedAnchor : MonoBehaviour
         return ImageConversion.EncodeArrayToJPG(flipped, GraphicsFormat.R8_UNorm, (uint)width, (uint)height, 0, quality);
     }
 
-    private UnityPose MarkerPose() => SessionSpace == null
-        ? FrameSource.PoseOf(marker.position, marker.rotation)
-        : FrameSource.PoseOf(SessionSpace.InverseTransformPoint(marker.position), Quaternion.Inverse(SessionSpace.rotation) * marker.rotation);
+    private UnityPose InSession(Transform it) => SessionSpace == null
+        ? FrameSource.PoseOf(it.position, it.rotation)
+        : FrameSource.PoseOf(SessionSpace.InverseTransformPoint(it.position), Quaternion.Inverse(SessionSpace.rotation) * it.rotation);
 
-    private void PlaceMarker(UnityPose pose)
+    private void Move(Transform it, UnityPose inSpace)
     {
+        var pose = space.ToSession(inSpace);
         var (p, q) = (pose.Position, pose.Rotation);
         var (position, rotation) = (new Vector3(p.X, p.Y, p.Z), new Quaternion(q.X, q.Y, q.Z, q.W));
         if (SessionSpace != null) (position, rotation) = (SessionSpace.TransformPoint(position), SessionSpace.rotation * rotation);
-        marker.SetPositionAndRotation(position, rotation);
-        IsResolved = true;
+        it.SetPositionAndRotation(position, rotation);
     }
 }
