@@ -13,7 +13,7 @@ const WALKS: Record<"host" | "resolve", { origin: Origin; eyeAt: (side: number) 
   host: { origin: { yaw: 0.4, shift: [0.5, -1.4, -2] }, eyeAt: (side) => [0.9 * side, 1.45 + 0.05 * Math.sin(7 * side), 2.5] },
   resolve: { origin: { yaw: 2.5, shift: [4, -1.6, 1] }, eyeAt: (side) => [0.1 - 0.5 * side, 1.6, 2.8 + 0.15 * side] },
 };
-const SPOT: Xyz = [0, 1.1, 0];
+const SPOT: Xyz = [0.5, 1.1, 0];
 const TICK_MS = 80;
 /** From one side to the other. */
 const TICKS_A_WAY = 100;

@@ -376,11 +376,11 @@ async function playRecordings(app: App): Promise<void> {
   assert.ok(await apartPx() < 5);
   await second.locator("#picture").click({ position: { x: 400, y: 470 } });
   await second.waitForFunction(() => parseFloat(document.getElementById("aim")?.style.top ?? "") > 65);
-  await leaveNote(second, "Cups are in here", false);
+  await leaveNote(second, "The remote is in here", false);
   await first.locator("#picture").click({ position: { x: 230, y: 250 } });
   await first.waitForFunction(() => parseFloat(document.getElementById("aim")?.style.top ?? "") < 40);
   await leaveNote(first, "The spare key is behind this", true);
-  await mirrors(second, "1 place · 2 notes", ["Place by ann", "Hang the clock hereann", "Cups are in hereben"]);
+  await mirrors(second, "1 place · 2 notes", ["Place by ann", "Hang the clock hereann", "The remote is in hereben"]);
   await screenshot(first, "recording-phone");
   await screenshot(second, "recording-laptop");
   await second.close();

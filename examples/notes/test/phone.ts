@@ -154,9 +154,10 @@ function addCamera(session: iwer.XRSession): void {
 }
 
 device.installRuntime({ forceInstall: true });
-device.installSEM(Walls);
+device.installSEM(Walls as unknown as Parameters<typeof device.installSEM>[0]);
 device.canvasContainer.style.display = "none";
-const [system, requestFrame] = [navigator.xr as unknown as iwer.XRSystem, requestAnimationFrame.bind(globalThis)];
+const system = device[iwer.P_DEVICE].xrSystem as iwer.XRSystem;
+const requestFrame = requestAnimationFrame.bind(globalThis);
 const requestSession = system.requestSession.bind(system);
 system.requestSession = async (mode, options) => {
   if (!navigator.userActivation.isActive) throw new DOMException("a session requires user activation", "SecurityError");

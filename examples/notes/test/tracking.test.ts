@@ -84,6 +84,8 @@ async function checkPlace(place: Anchor, context: TestContext): Promise<number> 
 
 afterEach(async () => {
   await page.evaluate(() => phone.end());
+  // A place that is not sent yet must not reach the next test.
+  await page.evaluate(() => new Promise((resolve) => (indexedDB.deleteDatabase("notes-unsent-alice").onsuccess = () => resolve(true))));
   for (const { id } of await anchorsOf(app)) await app.client.deleteAnchor(id);
   assert.deepEqual(app.complaints.splice(0), []);
 });
