@@ -5,8 +5,8 @@ use nalgebra::Vector3;
 /// A position may be this far from where the last velocity leads, plus what this acceleration explains.
 const JUMP_M_MIN: f64 = 0.05;
 const ACCELERATION_M_S2_MAX: f64 = 3.0;
-/// A display that is faster than its camera repeats a position for up to this long.
-const REPEAT_S_MAX: f64 = 0.05;
+/// A fast display repeats a position for up to this long, if a camera at 30 Hz drops two frames.
+const REPEAT_S_MAX: f64 = 0.11;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Motion {
@@ -21,7 +21,8 @@ impl Motion {
     pub(super) fn advance(&mut self, position: Vector3<f64>, time_s: f64) -> bool {
         let (last, last_s) = *self.last.get_or_insert((position, time_s));
         let (step, step_s) = (position - last, time_s - last_s);
-        if step_s <= 0.0 || (position == last && step_s < REPEAT_S_MAX) {
+        let stands = self.step.is_some_and(|(before, _)| before == Vector3::<f64>::zeros());
+        if step_s <= 0.0 || (position == last && !stands && step_s < REPEAT_S_MAX) {
             return false;
         }
         let is_jump = self.step.is_some_and(|(before, before_s)| {

@@ -8,8 +8,8 @@ from anchorhold._rigid import Vector, difference
 # explains.
 _JUMP_M_MIN = 0.05
 _ACCELERATION_M_S2_MAX = 3
-# A display that is faster than its camera repeats a position for up to this long.
-_REPEAT_S_MAX = 0.05
+# A fast display repeats a position for up to this long, if a camera at 30 Hz drops two frames.
+_REPEAT_S_MAX = 0.11
 
 
 class Motion:
@@ -22,7 +22,8 @@ class Motion:
         """Takes the next position, and returns whether it is a jump."""
         last, last_s = self._last = self._last or (position, time_s)
         step, step_s = difference(position, last), time_s - last_s
-        if step_s <= 0 or (not any(step) and step_s < _REPEAT_S_MAX):
+        stands = self._step is not None and not any(self._step[0])
+        if step_s <= 0 or (not any(step) and not stands and step_s < _REPEAT_S_MAX):
             return False
         before, before_s = self._step or (step, step_s)
         self._last, self._step = (position, time_s), (step, step_s)
