@@ -11,12 +11,16 @@ interface Held<Anchor> {
   pose: XrPose;
   /** Unset until the platform has created it, and if it has refused. */
   anchor?: Anchor | undefined;
+  /** After a refusal, the call of `hold` that may ask again. */
+  retryAt?: number;
 }
 
 /** One anchor serves all points within this distance. */
 const REACH_M = 0.5;
 /** Each costs the platform CPU time. */
 const ANCHORS_MAX = 16;
+/** After a refusal, `hold` waits for so many of its calls. */
+const RETRY_CALLS = 30;
 
 /**
  * Coordinates that stay with the room when the tracker corrects itself, because they follow the nearest anchor of the AR platform.
@@ -25,6 +29,7 @@ const ANCHORS_MAX = 16;
 export class AnchoredSpace<Anchor extends PlatformAnchor> {
   private spaceFromSession = fromTransform({});
   private held: Held<Anchor>[] = [];
+  private holdCalls = 0;
 
   fromSession(pose: XrPose): XrPose {
     return compose(this.spaceFromSession, pose);
@@ -48,9 +53,11 @@ export class AnchoredSpace<Anchor extends PlatformAnchor> {
 
   /**
    * Keeps anchors at the first 16 of these points of this space, and deletes the oldest beyond 16. Call it in every frame, with the user's tap and
-   * the anchors that were found. `create` gets a pose in the session's reference space.
+   * the anchors that were found. `create` gets a pose in the session's reference space. If it rejects, it is asked again 30 calls later.
    */
   hold(points: Vector3[], create: (pose: XrPose) => Promise<Anchor> | undefined): void {
+    this.holdCalls += 1;
+    this.held = this.held.filter(({ retryAt = Infinity }) => this.holdCalls < retryAt);
     for (const position of points.slice(0, ANCHORS_MAX)) {
       if (this.held.some(({ pose }) => distance(pose.position, position) < REACH_M)) continue;
       const held: Held<Anchor> = { pose: plain({ position, orientation: this.spaceFromSession.orientation }) };
@@ -58,7 +65,7 @@ export class AnchoredSpace<Anchor extends PlatformAnchor> {
       create(this.toSession(held.pose))?.then((anchor) => {
         if (this.held.includes(held)) held.anchor = anchor;
         else anchor.delete();
-      }, () => undefined);
+      }, () => (held.retryAt = this.holdCalls + RETRY_CALLS));
     }
   }
 

@@ -185,13 +185,13 @@ export class Capture {
 
   private isPaused(): boolean {
     const waitedMs = this.timeMs - this.addedMs;
-    return this.stage === "ended" || (!this.at && waitedMs >= 0 && waitedMs < UNPLACED_INTERVAL_MS);
+    return !this.at && waitedMs >= 0 && waitedMs < UNPLACED_INTERVAL_MS;
   }
 
   private takes(pose: XrPose): boolean {
     const direction = this.direction(this.lens, pose);
     this.isInView = direction !== undefined;
-    return !this.isPaused() && (this.arcTakes(direction) || this.surroundingsTake(pose));
+    return this.stage !== "ended" && !this.isPaused() && (this.arcTakes(direction) || this.surroundingsTake(pose));
   }
 
   private arc(): Vector3[] {

@@ -43,7 +43,8 @@ const RIVAL_SEARCH_PX = 14;
 const PATCH = square([-7, -5, -3, -1, 1, 3, 5, 7]);
 const CORNER_WINDOW = square([-4, 0, 4]);
 
-export function checkParallax(earlier: Frame[], frame: Frame): Parallax {
+/** With `doubtsEarlier`, the wrong length may also be that between the earlier frames. */
+export function checkParallax(earlier: Frame[], frame: Frame, doubtsEarlier: boolean): Parallax {
   const base = nearest(earlier, frame);
   if (!base) return "unknown";
   const corners = cornersOf(base);
@@ -54,7 +55,8 @@ export function checkParallax(earlier: Frame[], frame: Frame): Parallax {
   const third = nearest(earlier.filter((it) => baselineM(it) >= BASELINE_M_MIN), base);
   const known = third && inverseDepthsOf(corners, base, third);
   const ratios = inverseDepths.map((it, index) => it / (known?.[index] ?? NaN)).filter(Number.isFinite);
-  if (ratios.length >= MATCHES_MIN) return median(ratios.map((it) => Math.abs(it - 1))) * baselineM(frame) < ERROR_M_MAX ? "fits" : "wrong_length";
+  const errorOf = (ratio: number): number => Math.max(Math.abs(ratio - 1), doubtsEarlier ? 1 / ratio - 1 : 0);
+  if (ratios.length >= MATCHES_MIN) return median(ratios.map(errorOf)) * baselineM(frame) < ERROR_M_MAX ? "fits" : "wrong_length";
   const hasStood = baselineM(frame) >= BASELINE_M_MIN && median(inverseDepths) < 1 / DEPTH_M_MAX;
   return hasStood ? "wrong_length" : "direction_fits";
 }

@@ -66,3 +66,61 @@ test("an anchored space follows its nearest anchor, and does not jump to the nex
   await Promise.resolve();
   assert.deepEqual([originSeenFrom(1), ...anchors.map(({ isDeleted }) => isDeleted)], [0, true, true, true]);
 });
+
+/** The wall, to crop the images of a walk from. */
+const WALL = new Uint8Array(1000 * 296).map((_, at) => 255 * noise((30 * (at % 1000) * WALL_M) / 490, (30 * Math.floor(at / 1000) * WALL_M) / 490));
+
+/** Each move has its duration in ms, its step in meters, and perhaps a shift of the tracking. */
+function walk(moves) {
+  const capture = new Capture(poseAt(0.7, 0, -WALL_M));
+  let [timeMs, x, shift] = [0, 0, 0];
+  for (const [ms, stepM, shiftM = 0] of moves) {
+    [timeMs, x, shift] = [timeMs + ms, x + stepM, shift + shiftM];
+    const [pose, left] = [poseAt(x + shift), Math.round((490 * x) / WALL_M)];
+    capture.track(pose, timeMs);
+    if (!capture.wants(pose)) continue;
+    const pixels = new Uint8Array(640 * 296);
+    for (let row = 0; row < 296; row++) pixels.set(WALL.subarray(1000 * row + left, 1000 * row + left + 640), 640 * row);
+    capture.add({ pixels, camera, pose });
+  }
+  return capture;
+}
+
+const stride = (frames, stepM = 0.033) => Array(frames).fill([33, stepM]);
+
+test("a shift against the walk is noticed in a slow frame", () => {
+  const cases = [50, 67, 83, 100, 117, 133, 167].flatMap((ms) => [2, 9, 10, 11, 12].map((frames) => [ms, frames]));
+  const rescans = ([ms, frames], shiftM) => walk([...stride(frames), [ms, ms / 1000, shiftM], ...stride(8)]).needsRescan;
+  assert.deepEqual(cases.filter((it) => rescans(it, 0) || !rescans(it, -0.1)), []);
+});
+
+test("turning back is no shift", () => {
+  for (const frames of [9, 10, 11, 12]) {
+    for (const ms of [33, 67, 133]) assert.equal(walk([...stride(frames), [ms, -0.033], ...stride(6, -0.033)]).interruptions, 0, `${ms} ms at ${frames}`);
+  }
+  assert.equal(walk([...stride(4, 0.16), ...stride(3, -0.16)]).interruptions, 0);
+  assert.equal(scan([0, 1, 2, 3, 2, 1, 2], 0, [0, 0, 0], false).interruptions, 0);
+});
+
+test("a capture that has ended still settles a doubt, and keeps its frames", () => {
+  const capture = walk(stride(44));
+  const { frames } = capture;
+  capture.interrupt();
+  for (const pose of [poseAt(0), undefined, poseAt(0)]) capture.track(pose, 2000);
+  assert.ok(capture.suspectsJump && capture.wants(poseAt(0)));
+  capture.add({ pixels: IMAGES[0], camera, pose: poseAt(0) });
+  assert.deepEqual([capture.suspectsJump, capture.interruptions, capture.hint, capture.frames], [false, 2, "done", frames]);
+});
+
+test("a refused anchor is asked for again, after a pause", async () => {
+  const [space, asked] = [new AnchoredSpace(), []];
+  for (let frame = 0; frame < 100; frame++) {
+    space.hold([poseAt(0).position], async () => {
+      if (asked.push(frame) === 1) throw new Error("refused");
+      return {};
+    });
+    await Promise.resolve();
+  }
+  space.update(poseAt(0), () => poseAt(0.25));
+  assert.deepEqual([asked, space.toSession(poseAt(0)).position.x], [[0, 30], 0.25]);
+});
