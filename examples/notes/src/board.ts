@@ -46,6 +46,8 @@ const RANGE_M = 100;
 const ACCURACY_M_MAX = 50;
 /** A fix that has moved this much more than its accuracy starts a new search. */
 const MOVED_M_MAX = 25;
+/** A platform anchor that moves this far has followed the tracker. One that stays may be right, or late. */
+const CORRECTION_M_MIN = 0.05;
 const METERS_PER_DEG = 111_320;
 /** How long a delete waits for the network. */
 const DELETE_TIMEOUT_MS = 300_000;
@@ -90,6 +92,8 @@ export class Board {
   private readonly stalePoses = new Map<string, XrPose>();
   /** How often tracking may have jumped. */
   private jumps = 0;
+  /** Set while tracking is lost. */
+  private loss: { followsDoubt: boolean } | undefined;
   private lastView: { pose: XrPose | undefined; timeMs: number } = { pose: undefined, timeMs: 0 };
   /** The fix of the resolver and the mirror. */
   private searchedAt: Position;
@@ -137,6 +141,11 @@ export class Board {
     });
   }
 
+  /** Whether a jump has made a place unfit for notes, which the camera cannot find until it is sent. */
+  get hasLostUnsentPlace(): boolean {
+    return this.items.some((item) => item.isPlace && item.unsent && this.stalePoses.has(keyOf(item)) && !this.currentPoseOf(item));
+  }
+
   /** Where to draw a place or a note. The resolver learns later than the mirror that a place is gone. */
   poseOf(item: Item): XrPose | undefined {
     return item.isOrphan ? undefined : this.currentPoseOf(item) ?? this.stalePoses.get(keyOf(item));
@@ -166,12 +175,16 @@ export class Board {
       { anchor: { ...unsent.anchor, id: `alias:${alias}`, creator: this.user }, isPlace: !!unsent.place, unsent }
     ))];
     const names = new Set(all.flatMap(({ anchor }) => [anchor.id, `alias:${anchor.alias}`]));
+    // An item that has left the outbox may be on its way to the mirror.
+    const keys = new Set(all.map(keyOf));
+    for (const item of this.items) if (!item.unsent && !keys.has(keyOf(item))) this.forgetPose(item);
     this.items = all.map((item) => ({ ...item, isOrphan: !item.isPlace && item.anchor.links.some(({ anchorId }) => !names.has(anchorId)) }));
     this.listener.onChange();
   }
 
   /** Call it for every view. It reads few of the images, since the capture and the resolver want few. */
   see(view: View | undefined, timeMs: number): void {
+    this.bridgeLoss(view);
     const capture = this.scan?.capture ?? this.nextCapture;
     const { interruptions } = capture;
     this.lastView = { pose: view?.pose ?? this.lastView.pose, timeMs };
@@ -250,7 +263,10 @@ export class Board {
   }
 
   remove({ anchor }: Item): void {
-    if (this.outbox.withdraw(anchor.alias)) return;
+    if (this.outbox.withdraw(anchor.alias)) {
+      this.forgetPose({ anchor });
+      return;
+    }
     this.deletesInFlight += 1;
     this.client.deleteAnchor(anchor.id, { timeoutMs: DELETE_TIMEOUT_MS })
       .catch((error: unknown) => this.listener.onMessage(messageOf(error)))
@@ -289,6 +305,18 @@ export class Board {
       const pose = this.currentPoseOf(item);
       if (pose) this.stalePoses.set(keyOf(item), pose);
     }
+  }
+
+  private forgetPose(item: Pick<Item, "anchor">): void {
+    this.stalePoses.delete(keyOf(item));
+    this.placedAt.delete(keyOf(item));
+  }
+
+  /** If tracking returns with a correction by a platform anchor, `placedAt` still holds. A new capture watches for jumps from there. */
+  private bridgeLoss(view: View | undefined): void {
+    const isCorrected = this.loss && !this.loss.followsDoubt && (view?.correctionM ?? 0) >= CORRECTION_M_MIN;
+    if (isCorrected && !this.scan && this.placedAt.size > 0) this.nextCapture = new Capture();
+    this.loss = view ? undefined : this.loss ?? { followsDoubt: (this.scan?.capture ?? this.nextCapture).suspectsJump };
   }
 
   private noteJump(): void {

@@ -105,6 +105,9 @@ export class Overlay implements CameraListener {
     if (deletesInFlight > 0) return "Deleting…";
     if (outbox.isFull) return "Too much is not sent yet. Go online, or delete some of it.";
     const isSavingPlace = [...outbox.entries.values()].some(({ place, problem }) => place && !problem);
+    if (isSavingPlace && !mirror.live && this.board.hasLostUnsentPlace) {
+      return "Saving the place when the network is back. Until then it takes no notes, because the phone lost track of the room.";
+    }
     if (isSavingPlace) return mirror.live ? "Saving the place…" : "Saving the place when the network is back.";
     if (!view) return LOST_HINT;
     if (found.length > 0) return this.draftAt ? "The note goes to the marked spot." : "Aim at where a note should go.";

@@ -11,6 +11,8 @@ export interface View {
   lens: Intrinsics;
   /** The point of a surface that the user aims at. */
   aim: Vector3 | undefined;
+  /** How far an anchor of the AR platform has corrected this position since the last view. */
+  correctionM?: number;
   /** Reads the image. That is slow, and works only during `onView`. */
   read: () => Frame;
 }

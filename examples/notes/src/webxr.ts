@@ -3,7 +3,7 @@
 // All poses that leave this file are in an anchored space, so they stay true when the tracker corrects itself.
 
 import { AnchoredSpace, CameraReader, intrinsicsFromProjection } from "anchorhold";
-import type { CameraListener } from "./view.js";
+import { type CameraListener, distance } from "./view.js";
 
 const USE_RECORDINGS = "You can play the two recorded visits instead.";
 
@@ -56,12 +56,14 @@ export async function runWebXr({ session, ended }: ArSession, listener: CameraLi
       listener.onView(undefined, timeMs);
       return;
     }
+    const uncorrected = anchored.fromSession(view.transform);
     anchored.update(view.transform, (anchor) => (frame.trackedAnchors?.has(anchor) ? frame.getPose(anchor.anchorSpace, space)?.transform : undefined));
     const [pose, hit] = [anchored.fromSession(view.transform), center && frame.getHitTestResults(center)[0]?.getPose(space)?.transform];
     listener.onView({
       pose,
       lens: intrinsicsFromProjection(view.projectionMatrix, camera.width, camera.height),
       aim: hit && anchored.fromSession(hit).position,
+      correctionM: distance(pose.position, uncorrected.position),
       read: () => ({ ...reader.read(view, binding.getCameraImage(camera)), pose }),
     }, timeMs);
     if (hasAnchors) anchored.hold(listener.pointsToHold, ({ position, orientation }) => frame.createAnchor?.(new XRRigidTransform(position, orientation), space));
