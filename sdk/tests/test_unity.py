@@ -364,6 +364,7 @@ class Sample(unittest.TestCase):
 
     def test_a_jump_that_the_platform_anchor_does_not_follow_asks_for_another_scan(self) -> None:
         self.capture_wall()
+        self.update(wall_shot(harness.HOSTING, 20), seconds=0.12)
         for session in harness.HOSTING, rigid((0.1, 0, 0)) @ harness.HOSTING:
             self.assertNotRegex(self.phone("status")["hint"], "scan again")
             self.update(wall_shot(session, 20), seconds=0.06)
@@ -381,6 +382,15 @@ class Sample(unittest.TestCase):
         moved = rigid((0, 0, 0.3)) @ self.marker()
         self.phone("anchor", pose=self.numbers(moved))
         np.testing.assert_allclose(self.marker(), moved, atol=0.001)
+
+    def test_a_refused_platform_anchor_is_asked_for_again(self) -> None:
+        self.phone("refuse_anchor")
+        self.capture_wall()
+        self.update(wall_shot(harness.HOSTING, 20), seconds=0.12)
+        shifted = rigid((0.3, 0, 0)) @ harness.HOSTING
+        self.phone("anchor", pose=self.numbers(shifted @ harness.ANCHOR))
+        self.update(wall_shot(shifted, 20), seconds=0.06)
+        self.assertNotRegex(self.phone("status")["hint"], "scan again")
 
     def test_before_the_tap_at_most_three_images_are_taken_in_a_second(self) -> None:
         before, shot = self.phone("look")["images"], wall_shot(harness.HOSTING, 0)

@@ -64,6 +64,9 @@ internal sealed class Phone
             case "resolve":
                 sample.Resolve((string)it["id"]);
                 return null;
+            case "refuse_anchor":
+                GameObject.Refusals = 1;
+                return null;
             case "anchor":
                 Place(GameObject.Anchors.Single().transform, it["pose"]);
                 return null;

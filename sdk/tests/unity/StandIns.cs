@@ -87,6 +87,7 @@ namespace UnityEngine
     {
         internal static readonly List<GameObject> Anchors = new();
         internal static Transform SessionSpace;
+        internal static int Refusals;
 
         public GameObject(string name) => this.name = name;
 
@@ -100,7 +101,7 @@ namespace UnityEngine
             transform.parent = SessionSpace;
             transform.SetPositionAndRotation(position, rotation);
             Anchors.Add(this);
-            return new T { gameObject = this };
+            return new T { gameObject = this, isActiveAndEnabled = Refusals-- <= 0 };
         }
     }
 
@@ -108,6 +109,7 @@ namespace UnityEngine
     {
         public GameObject gameObject { get; internal set; } = new("");
         public Transform transform => gameObject.transform;
+        public bool isActiveAndEnabled { get; internal set; } = true;
 
         public static void Destroy(GameObject target) => GameObject.Anchors.Remove(target);
 
@@ -275,7 +277,7 @@ namespace UnityEngine.XR.ARFoundation
 
     public sealed class ARAnchor : MonoBehaviour
     {
-        public TrackingState trackingState { get; } = TrackingState.Tracking;
+        public TrackingState trackingState => isActiveAndEnabled ? TrackingState.Tracking : TrackingState.None;
     }
 
     public sealed class ARCameraManager : MonoBehaviour

@@ -15,6 +15,7 @@ public sealed class SharedAnchor : MonoBehaviour
     private const int ErrorPauseMs = 1000;
     // A platform anchor serves the marker within this distance.
     private const float AnchorReachM = 0.5f;
+    private const double AnchorRetryS = 1;
 
     [Tooltip("A PhoneCamera, or your headset's.")] public FrameSource source;
     [Tooltip("Where the user put the anchor, and where it is drawn.")] public Transform marker;
@@ -34,6 +35,7 @@ public sealed class SharedAnchor : MonoBehaviour
     private AnchoredSpace space = new();
     private UnityPose placed, heldAt;
     private ARAnchor platformAnchor;
+    private double anchorRetryAtS;
     private bool needsRescan;
     // A call that may have created the anchor.
     private (Api.Anchor Anchor, string RequestId)? unsettled;
@@ -122,6 +124,12 @@ public sealed class SharedAnchor : MonoBehaviour
         // The reason can change while the state stays.
         if (!IsTracking && !IsInterrupted) Forget();
         FollowAnchor();
+        // Some versions of AR Foundation disable an anchor that the platform refuses.
+        if (IsTracking && platformAnchor != null && !platformAnchor.isActiveAndEnabled && Time.unscaledTimeAsDouble >= anchorRetryAtS)
+        {
+            ReleaseAnchor();
+            Hold(heldAt);
+        }
         // In every update, because the XR Origin may have moved, and the anchor may have been deleted.
         IsResolved = false;
         foreach (var found in resolver?.Anchors ?? Array.Empty<Resolved>())
@@ -188,6 +196,7 @@ public sealed class SharedAnchor : MonoBehaviour
         var holder = new GameObject("Anchorhold anchor");
         Move(holder.transform, pose);
         (platformAnchor, heldAt) = (holder.AddComponent<ARAnchor>(), pose);
+        anchorRetryAtS = Time.unscaledTimeAsDouble + AnchorRetryS;
     }
 
     private void FollowAnchor()
