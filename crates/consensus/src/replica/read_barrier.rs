@@ -29,6 +29,8 @@ const COMMIT_PATIENCE: Duration = Duration::from_millis(2);
 impl Replica {
     /// One confirmed index: from this replica if it leads, else from the leader.
     async fn confirm(&self, timeout: Duration) -> Result<u64, RoundFailure> {
+        // A replica that is removed while a read waits never hears of a leader again.
+        self.check_stopped().map_err(RoundFailure::Stopped)?;
         self.note_activity();
         #[cfg(debug_assertions)]
         if self.seams.hooks.has(Mutant::ReadWithoutQuorum) && self.calls_itself_leader() {

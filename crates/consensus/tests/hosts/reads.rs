@@ -65,6 +65,21 @@ async fn without_a_quorum_only_local_reads_are_served() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_that_waits_for_a_leader_ends_when_its_replica_stops() {
+    let mut cluster = TestCluster::start(3).await;
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    cluster.write(shard, 1).await;
+    let follower = (cluster.leader_of(shard).await + 1) % 3;
+    let replica = cluster.nodes[follower].host().replica(shard).unwrap();
+    for number in (0..3).filter(|number| *number != follower) {
+        cluster.nodes[number].crash(false).await;
+    }
+    let read = replica.read_barrier(ReadLevel::Linearizable, PATIENCE);
+    let (read, ()) = tokio::join!(biased; read, cluster.nodes[follower].host().shutdown());
+    assert!(matches!(read, Err(ReadError::Stopped { .. })), "{read:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_shard_serves_linearizable_reads_when_round_trips_exceed_the_heartbeat_interval() {
     let config = ConsensusConfig { slow_link_ms: 0, ..no_elections() };
     let delay = Duration::from_millis(config.heartbeat_ms + 50);
