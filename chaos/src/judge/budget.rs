@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::collect::FinalState;
 use super::gaps::{Streams, Window};
 use super::names::{BUDGETS, Budget};
-use super::spreading::{even_since, pace_percent};
+use super::spreading::{even_since, pace_percent, whole_since};
 use super::timeline::Story;
 use super::traffic::Traffic;
 use crate::events::{Canary, FaultEvent, Sample};
@@ -143,11 +143,8 @@ fn rebuilt(fault: &FaultEvent, story: &Story) -> Option<u64> {
     let (applied_ns, healed_ns) = (fault.applied_ns?, fault.healed_ns?);
     let during = |at: &u64| (applied_ns..healed_ns).contains(at);
     let samples = story.samples.iter().filter(|(at, sample)| during(at) && sample.answered);
-    let missing = |sample: &Sample| 0 < sample.replicas_missing;
-    let was_missing = samples.clone().any(|(_, sample)| missing(sample));
-    let is_missing = samples.clone().next_back().is_none_or(|(_, sample)| missing(sample));
-    let whole = |sample: &Sample| sample.replicas_missing == 0;
-    (was_missing && !is_missing).then(|| story.time_until(applied_ns, healed_ns, whole)).flatten()
+    let from_loss = Vec::from_iter(samples.skip_while(|(_, it)| it.replicas_missing == 0));
+    Some(whole_since(&from_loss)? - applied_ns)
 }
 
 /// The samples from a fault's heal until the next fault.
@@ -237,7 +234,7 @@ pub(super) fn never_reached(
         };
         let missing = last(applied_ns, healed_ns).map_or(0, |(_, last)| last.replicas_missing);
         let at = format!("fault {} ({} {})", fault.id, fault.fault, fault.target);
-        if longest("rebuilt_ms").is_some() && 0 < missing {
+        if longest("rebuilt_ms").is_some() && 0 < missing && rebuilt(fault, story).is_none() {
             never.push(format!("{at}: {missing} replicas were never rebuilt while it was on"));
         }
         let next_ns = next_fault_ns(fault, story);
@@ -331,6 +328,25 @@ mod tests {
         let asked = BTreeMap::from([("rebuilt_ms_max".to_owned(), 1.0)]);
         let never = never_reached(&asked, &story, 3);
         assert_eq!(never.is_empty(), rebuilt_ms.is_some(), "{never:?}");
+    }
+
+    #[test]
+    fn a_replica_that_moves_after_the_rebuild_does_not_undo_it() {
+        let check = |missing: &[u32], rebuilt_s: Option<u64>| {
+            let samples = (2..).zip(missing).map(|(at_s, count)| sample(at_s, *count, [8, 8, 0]));
+            let mut story = Story::of(&Vec::from_iter([fault()].into_iter().chain(samples)));
+            story.faults.values_mut().for_each(|fault| fault.healed_ns = Some(30 * SECOND_NS));
+            let took_ns = rebuilt(story.faults.values().next().unwrap(), &story);
+            assert_eq!(took_ns, rebuilt_s.map(|seconds| seconds * SECOND_NS), "{missing:?}");
+            let asked = BTreeMap::from([("rebuilt_ms_max".to_owned(), 20_000.0)]);
+            assert_eq!(never_reached(&asked, &story, 3).is_empty(), took_ns.is_some());
+        };
+        check(&[32, 11, 0, 0, 0, 1, 0], Some(3));
+        check(&[32, 11, 0, 0, 0, 1], Some(3));
+        check(&[0, 0, 0, 32, 0], Some(5));
+        check(&[32, 0, 11, 0], Some(4));
+        check(&[32, 0, 0, 0, 1, 1, 1, 0], Some(8));
+        check(&[32, 0, 0, 0, 1, 1, 1], None);
     }
 
     #[test]

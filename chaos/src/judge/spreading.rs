@@ -1,26 +1,35 @@
 //! Measures how leaders and replicas spread over the zones again after a fault.
 //!
-//! Input is the samples from the fault's heal until the next fault. Not here: budgets (`budget`).
+//! Input is the samples of one fault, or from its heal until the next. Not here: budgets (`budget`).
 
 use crate::events::Sample;
 
-/// A leader leaves with a replica that moves for balance, and the next plan makes up for it. So a
-/// balance is lost only if more samples than these in a row miss it.
-const UNEVEN_SAMPLES_MAX: usize = 2;
+/// A replica that moves for balance is missing for a moment, and its leader leaves until the next plan.
+/// So a state that has lasted is lost only if more samples than these in a row miss it.
+const LAPSE_SAMPLES_MAX: usize = 2;
 
 /// The time from which the leaders stayed spread over so many zones; `None` if they are not in the end.
 pub(super) fn even_since(samples: &[&(u64, Sample)], zones: usize) -> Option<u64> {
-    let (mut since, mut even, mut uneven) = (None, 0, 0);
+    steady_since(samples, |sample| is_even(sample, zones))
+}
+
+/// The time from which no replica stayed missing; `None` if one is in the end.
+pub(super) fn whole_since(samples: &[&(u64, Sample)]) -> Option<u64> {
+    steady_since(samples, |sample| sample.replicas_missing == 0)
+}
+
+fn steady_since(samples: &[&(u64, Sample)], holds: impl Fn(&Sample) -> bool) -> Option<u64> {
+    let (mut since, mut held, mut missed) = (None, 0, 0);
     for (at_ns, sample) in samples {
-        if sample.answered && is_even(sample, zones) {
-            (since, even, uneven) = (since.or(Some(*at_ns)), even + 1, 0);
+        if sample.answered && holds(sample) {
+            (since, held, missed) = (since.or(Some(*at_ns)), held + 1, 0);
             continue;
         }
-        uneven += 1;
+        missed += 1;
         // A drill has judged each sample itself.
-        let has_lasted = UNEVEN_SAMPLES_MAX < even && sample.leaders_spread.is_none();
-        if !has_lasted || UNEVEN_SAMPLES_MAX < uneven {
-            (since, even) = (None, 0);
+        let has_lasted = LAPSE_SAMPLES_MAX < held && sample.leaders_spread.is_none();
+        if !has_lasted || LAPSE_SAMPLES_MAX < missed {
+            (since, held) = (None, 0);
         }
     }
     since
