@@ -244,7 +244,9 @@ pub(super) fn never_reached(
         let is_over = |longest: f64| next_ns.is_some() || longest <= looked_ms;
         let mut answered = samples_after(fault, story);
         answered.retain(|(_, sample)| sample.answered);
-        if longest("spread_ms").is_some_and(is_over) && even_since(&answered, zones).is_none() {
+        // A drill's own verdict says whether its leaders have spread.
+        let is_due = |longest: f64| story.drill.is_none() || is_over(longest);
+        if longest("spread_ms").is_some_and(is_due) && even_since(&answered, zones).is_none() {
             never.push(format!("{at}: leaderships were not spread again for {looked_ms:.0} ms"));
         }
         // If all had been there before, one is missing now for another reason.
@@ -347,6 +349,14 @@ mod tests {
         check(&[32, 0, 11, 0], Some(4));
         check(&[32, 0, 0, 0, 1, 1, 1, 0], Some(8));
         check(&[32, 0, 0, 0, 1, 1, 1], None);
+        check(&[32, 0, 0, 0, 32], None);
+    }
+
+    #[test]
+    fn a_run_that_ends_before_its_leaders_have_spread_misses_that_budget() {
+        let story = Story::of(&[fault(), sample(7, 0, [15, 15, 0]), sample(26, 0, [15, 15, 0])]);
+        let asked = BTreeMap::from([("spread_ms_max".to_owned(), 25_000.0)]);
+        assert_eq!(never_reached(&asked, &story, 3).len(), 1);
     }
 
     #[test]

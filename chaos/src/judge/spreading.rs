@@ -5,45 +5,48 @@
 use crate::events::Sample;
 
 /// A replica that moves for balance is missing for a moment, and its leader leaves until the next plan.
-/// So a state that has lasted is lost only if more samples than these in a row miss it.
+/// So a state that has lasted may be missed narrowly by this many samples in a row.
 const LAPSE_SAMPLES_MAX: usize = 2;
+/// How many replicas or leaders such moves explain.
+const MOVING_MAX: u32 = 2;
 
 /// The time from which the leaders stayed spread over so many zones; `None` if they are not in the end.
 pub(super) fn even_since(samples: &[&(u64, Sample)], zones: usize) -> Option<u64> {
-    steady_since(samples, |sample| is_even(sample, zones))
+    steady_since(samples, |sample, moving| is_even(sample, zones, moving))
 }
 
 /// The time from which no replica stayed missing; `None` if one is in the end.
 pub(super) fn whole_since(samples: &[&(u64, Sample)]) -> Option<u64> {
-    steady_since(samples, |sample| sample.replicas_missing == 0)
+    steady_since(samples, |sample, moving| sample.replicas_missing <= moving)
 }
 
-fn steady_since(samples: &[&(u64, Sample)], holds: impl Fn(&Sample) -> bool) -> Option<u64> {
-    let (mut since, mut held, mut missed) = (None, 0, 0);
+/// `holds` says whether a sample shows the state, if so many replicas or leaders may be moving.
+fn steady_since(samples: &[&(u64, Sample)], holds: impl Fn(&Sample, u32) -> bool) -> Option<u64> {
+    let (mut since, mut held, mut missed, mut in_a_row) = (None, 0, 0, 0);
     for (at_ns, sample) in samples {
-        if sample.answered && holds(sample) {
-            (since, held, missed) = (since.or(Some(*at_ns)), held + 1, 0);
+        if sample.answered && holds(sample, 0) {
+            (since, held, in_a_row) = (since.or(Some(*at_ns)), held + 1, 0);
             continue;
         }
-        missed += 1;
-        // A drill has judged each sample itself.
-        let has_lasted = LAPSE_SAMPLES_MAX < held && sample.leaders_spread.is_none();
-        if !has_lasted || LAPSE_SAMPLES_MAX < missed {
-            (since, held) = (None, 0);
+        (missed, in_a_row) = (missed + 1, in_a_row + 1);
+        let has_lasted = LAPSE_SAMPLES_MAX.max(missed) < held;
+        if !has_lasted || LAPSE_SAMPLES_MAX < in_a_row || !holds(sample, MOVING_MAX) {
+            (since, held, missed) = (None, 0, 0);
         }
     }
     since
 }
 
 /// Whether each of so many zones leads its share: within a tenth, or as nearly as whole shards allow.
-fn is_even(sample: &Sample, zones: usize) -> bool {
+fn is_even(sample: &Sample, zones: usize, moving: u32) -> bool {
+    // A drill has judged each sample itself.
     if let Some(is_spread) = sample.leaders_spread {
         return is_spread;
     }
     let led: u32 = sample.leaders_per_zone.values().sum();
     let share = f64::from(led) / zones.max(1) as f64;
     let is_near = |led: &u32| {
-        let off = (f64::from(*led) - share).abs();
+        let off = (f64::from(*led) - share).abs() - f64::from(moving);
         off <= share / 10.0 || off < 1.0
     };
     sample.leaders_per_zone.len() == zones && sample.leaders_per_zone.values().all(is_near)
@@ -84,8 +87,11 @@ mod tests {
     #[test]
     fn a_balance_that_has_lasted_survives_a_move_but_not_a_lasting_loss() {
         let since_s = |seconds: &str| {
-            let leaders =
-                seconds.chars().map(|it| if it == '=' { [10, 9, 9] } else { [10, 10, 8] });
+            let leaders = seconds.chars().map(|it| match it {
+                '=' => [10, 9, 9],
+                '.' => [10, 10, 8],
+                _ => [20, 4, 4],
+            });
             let samples =
                 Vec::from_iter((0..).zip(leaders).map(|(at, it)| sample(at, it, [28; 3])));
             even_since(&Vec::from_iter(&samples), 3).map(|ns| ns / SECOND_NS)
@@ -95,6 +101,26 @@ mod tests {
         assert_eq!(since_s("..===...="), Some(8));
         assert_eq!(since_s("..=.=.=."), None);
         assert_eq!(since_s(".."), None);
+        assert_eq!(since_s("===..=..=.."), None);
+        assert_eq!(since_s("=====!"), None);
+    }
+
+    #[test]
+    fn a_replica_may_move_in_a_drill_too() {
+        let samples =
+            Vec::from_iter((0..).zip([9, 0, 0, 0, 1]).map(|(at_ns, replicas_missing)| {
+                let leaders_spread = Some(true);
+                (
+                    at_ns,
+                    Sample {
+                        replicas_missing,
+                        leaders_spread,
+                        answered: true,
+                        ..Sample::default()
+                    },
+                )
+            }));
+        assert_eq!(whole_since(&Vec::from_iter(&samples)), Some(1));
     }
 
     #[test]
