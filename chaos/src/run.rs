@@ -12,6 +12,7 @@
 
 mod commands;
 mod lateness;
+mod pending_faults;
 mod phase;
 mod reshape;
 mod waits;

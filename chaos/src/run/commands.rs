@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use self::aliases::AliasAccount;
 use self::canary::Canary;
 use self::flood::FloodAccount;
+use super::pending_faults::PendingFaults;
 use super::{Run, waits};
 use crate::events::{EventKind, FailoverEvent, RegionEvent, SwitchoverEvent};
 use crate::scenario::{Command, CommandKind, Condition, RegionWait};
@@ -73,10 +74,12 @@ impl Commands {
         &mut self,
         commands: &[Command],
         longest: Duration,
+        pending: &PendingFaults,
     ) -> anyhow::Result<()> {
         let begun = Instant::now();
         for Command { kind, after } in commands {
             sleep_until(begun + *after).await;
+            pending.wait_for_earlier(*after).await;
             note(&self.run, RegionEvent::Command { text: kind.to_string() })?;
             self.one(kind, longest).await.with_context(|| format!("the command `{kind}`"))?;
         }

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use anchorhold_cluster::ProcessIdentity;
 use anyhow::Context as _;
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep_until};
 
 use super::commands::Commands;
+use super::pending_faults::PendingFaults;
 use super::reshape::Reshaping;
 use super::watch::Board;
 use super::{Run, waits};
@@ -126,9 +128,10 @@ impl Phases {
             let (access, seed) = (self.run.driver.clients().await?, self.seed ^ round as u64);
             Some(Reshaping::start(&self.run, &access, phase.reshape, seed)?)
         };
+        let pending = PendingFaults::new(faults.iter().map(|fault| fault.after));
         let (struck, commanded) = tokio::join!(
-            self.go_through(&faults, phase.lasts, round),
-            commands.all(&phase.commands, phase.wait_max),
+            self.go_through(&faults, phase.lasts, round, &pending).inspect(|_| pending.clear()),
+            commands.all(&phase.commands, phase.wait_max, &pending),
         );
         struck?;
         self.heal_all().await?;
@@ -157,6 +160,7 @@ impl Phases {
         faults: &[Fault],
         lasts: Duration,
         round: usize,
+        pending: &PendingFaults,
     ) -> anyhow::Result<()> {
         let begun = Instant::now();
         let mut on = BTreeMap::new();
@@ -167,6 +171,7 @@ impl Phases {
                     if let Some(id) = self.begin(&faults[index], round).await? {
                         on.insert(index, (id, Instant::now()));
                     }
+                    pending.mark_begun(index);
                 }
                 Step::End(index) => {
                     if let Some((id, since)) = on.remove(&index) {
