@@ -113,13 +113,12 @@ async fn long_reads_wait_for_each_other_and_short_ones_do_not() {
     let mut client = cluster.anchors(0, &key);
     let core = std::sync::Arc::clone(cluster.nodes[0].as_ref().unwrap().core());
     let taken = crate::cluster::hold_all_scans(&core).await;
-    let list = || {
-        let mut request = tonic::Request::new(v1::ListAnchorsRequest::default());
-        request.set_timeout(std::time::Duration::from_millis(800));
-        request
-    };
+    let list = v1::ListAnchorsRequest::default;
+    // The deadline is the node's, because a client's own timer would race with the reply.
+    cluster.reload(0, |it| it.limits.deadline_ms_default = 2_000).unwrap();
     let refused = client.list_anchors(list()).await.unwrap_err();
     assert_eq!(reason_of(&refused), Some(Reason::Overloaded), "{refused}");
+    cluster.reload(0, |_| {}).unwrap();
     let read = client.get_anchor(get(&ids[0])).await.unwrap().into_inner().anchor.unwrap();
     assert_eq!(read.id, ids[0]);
     drop(taken);
