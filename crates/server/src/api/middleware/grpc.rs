@@ -5,8 +5,9 @@ use std::time::Duration;
 use tonic::Code;
 use tonic::metadata::MetadataMap;
 
-/// Kept open for the reply to travel before the client gives up, at most.
-const REPLY_MARGIN: Duration = Duration::from_millis(20);
+/// Kept open for the reply to travel before the client gives up, at most. The client's clock has
+/// also run while the request traveled, so this covers a round trip over a mobile network.
+const REPLY_MARGIN: Duration = Duration::from_millis(250);
 
 /// How long a request may take: what the client says, within the node's bounds.
 pub(super) fn budget(
@@ -97,8 +98,9 @@ mod tests {
         };
         assert_eq!(budget(None, Duration::from_secs(9), &limits), Duration::from_secs(5));
         let uploaded = budget(Some(Duration::from_secs(1)), Duration::from_millis(300), &limits);
-        assert_eq!(uploaded, Duration::from_millis(680));
-        assert_eq!(with("1S"), Duration::from_millis(980));
+        assert_eq!(uploaded, Duration::from_millis(600));
+        assert_eq!(with("1S"), Duration::from_millis(900));
+        assert_eq!(with("3S"), Duration::from_millis(2_750));
         assert_eq!(with("5H"), Duration::from_secs(60));
         assert_eq!(with("16m"), Duration::from_micros(14_400));
         assert_eq!(with("1m"), Duration::from_micros(900));
