@@ -161,7 +161,12 @@ async function resetAndDelete(alice: Page, bob: Page): Promise<void> {
   await shows(bob, "#hint", /Move closer|Almost there|Aim at where/);
   await look(bob, [-0.4, 1.3, 2.4], PLACE);
   assert.ok(await errorOf(bob, "Hang the clock", SHARED) < 0.03);
-  assert.ok(await bob.locator("#search").isHidden());
+  // The app may take a leap of `errorOf` for a jump of the tracking, and search again. So read the hint and the bar in one step.
+  const onceFound = await bob.waitForFunction(() => {
+    const isFound = document.getElementById("hint")?.textContent.includes("Aim at where");
+    return isFound && { hasBar: document.getElementById("search")?.checkVisibility() };
+  }, undefined, { polling: 100 });
+  assert.deepEqual(await onceFound.jsonValue(), { hasBar: false });
   await bob.locator("summary").click();
   await screenshot(bob, "list");
   await press(bob, "Delete");
