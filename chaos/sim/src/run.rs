@@ -286,7 +286,9 @@ impl Run {
 
     /// Steps until all replicas of each group have applied the same, then compares them.
     fn settle(&mut self) -> Result<(), String> {
-        if !faults::gray_faults(self.world.seed).is_empty() {
+        // If two nodes answer late but have punctual timers, the third takes its own link for slow.
+        let has_starved = self.plan.iter().any(|(_, change)| matches!(change, Change::Starve(..)));
+        if has_starved || !faults::gray_faults(self.world.seed).is_empty() {
             // A node gets no new replica for 30 s after it was starved or its link was slow.
             self.wait_for("becoming healthy", liveness::HEALTHY_WITHIN, |run| {
                 if run.are_level() { Ok(()) } else { run.check_healthy() }

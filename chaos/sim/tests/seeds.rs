@@ -85,6 +85,12 @@ fn a_deposed_leader_and_its_learner_serve_no_stale_read() {
     assert!(10 <= summary.operations && 10 <= summary.term_requests, "{summary:?}");
 }
 
+#[test]
+#[ignore = "long: waits until a node no longer takes its link for slow"]
+fn a_node_between_two_starved_ones_gets_its_removed_replica_back() {
+    survive(8621..8622);
+}
+
 /// Exact only where tokio's own random numbers are seeded.
 #[test]
 #[cfg_attr(target_os = "linux", ignore = "slow: simulates each cluster twice")]
