@@ -1,5 +1,6 @@
 """Prints what a phone costs in bytes and in the nodes' CPU time: `.ci/check-clients phone_cost`."""
 
+import json
 import os
 import time
 import unittest
@@ -7,13 +8,18 @@ from dataclasses import replace
 from pathlib import Path
 
 import arkit_floor
+import numpy as np
 from harness import ANCHOR, demo, rigid
+from PIL import Image
 from proxy import Proxy
 from test_walk import first_wall
 
 import anchorhold as ah
+from cluster import WALK
 
 IDLE_S, ROUNDS, MAPS, WALKING_M_A_SECOND = 10, 4, 256, 1.2
+# A photo of the lounge is named by its time, in tenths of a second.
+SURROUNDINGS_TICKS = 80
 
 
 def nodes_cpu_s():
@@ -32,6 +38,23 @@ def frames(shots):
         ah.Frame(ah.Camera("PINHOLE", 640, 480, shot.camera[2:]), shot.pose, shot.image)
         for shot in shots
     ]
+
+
+def lounge_scans(folder):
+    """Yields the frames and the pose of each anchor, captured with 8 s of its surroundings."""
+    visits = json.loads((folder / "visits.json").read_text())
+    for anchor in visits["anchors"]:
+        tap, last = (int(pick(anchor["host"])[:3]) for pick in (min, max))
+        start = tap - SURROUNDINGS_TICKS
+        capture, at = ah.Capture(), rigid(anchor["position"])
+        for name, it in sorted(visits["frames"].items()):
+            if int(name[:3]) == tap:
+                capture.place(at)
+            if start <= int(name[:3]) <= last + max(-start, 0):
+                camera, pose = ah.Camera(**it["camera"]), np.array(it["world_from_camera"])
+                with Image.open(folder / name) as photo:
+                    capture.add(ah.Frame(camera, pose, np.asarray(photo), gravity=-pose[1, :3]))
+        yield capture.frames, at
 
 
 def walk(client, frames, query):
@@ -78,6 +101,11 @@ class PhoneCost(unittest.TestCase):
                 return client.localize_frame(frame, **options).anchors
 
             anchor = measure(f"host {len(hosting)} frames", host, [hosting] * ROUNDS)
+            if WALK:
+                scans = list(lounge_scans(Path(WALK, "lounge")))
+                counts = sorted(len(frames) for frames, _ in scans)
+                name = f"host {counts[0]} to {counts[-1]} frames, with surroundings"
+                measure(name, lambda scan: client.host(*scan, place), scans)
             resolve(later[0])
             measure("resolve, 320 pixels", resolve, later)
             measure("resolve, 640 pixels", localize, later)
