@@ -129,7 +129,7 @@ namespace Anchorhold
                 catch (AnchorholdException error)
                 {
                     mayHaveApplied |= error.Failure.Outcome == "unknown";
-                    if (SaysWhy(error) || report == null || !SaysWhy(report)) report = error;
+                    if (report == null || RankOf(error) >= RankOf(report)) report = error;
                     var pauseMs = NextAttempt(endpoint, error.Failure, fetching) ?? throw Final(error);
                     if (LeftMs <= pauseMs) throw Final(report!);
                     await Task.Delay(TimeSpan.FromMilliseconds(pauseMs), cancel).ConfigureAwait(false);
@@ -137,7 +137,13 @@ namespace Anchorhold
             }
         }
 
-        private static bool SaysWhy(AnchorholdException error) => error.Reason.Length > 0 || error.GetBaseException() is AuthenticationException;
+        /// <summary>How much an error says about its cause. A call's last attempt is often too short to learn it.</summary>
+        private static int RankOf(AnchorholdException error)
+        {
+            if (error.Reason == Reasons.RegionUnavailable || error.Metadata.ContainsKey("quorum")) return 3;
+            if (error.Reason == Reasons.DeadlineExceeded) return 1;
+            return error.Reason.Length > 0 || error.GetBaseException() is AuthenticationException ? 2 : 0;
+        }
 
         private void ThrowIfEnded(CancellationToken cancel)
         {

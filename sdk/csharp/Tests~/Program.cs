@@ -45,6 +45,17 @@ var tests = new Dictionary<string, Func<Task>>
         var error = await Throws<AnchorholdException>(() => node.Client(it => it.Now = () => now).CreateAnchorAsync(new()));
         Equal((true, 1), (error.OutcomeUnknown, node.Requests.Count));
     },
+    ["a short last attempt does not hide why the call failed"] = async () =>
+    {
+        var quorumLost = Reply("{'code': 'unavailable', 'message': 'scripted', 'reason': 'NO_LEADER', 'retry': 'any_node', 'outcome': 'not_applied', 'metadata': {'quorum': 'lost'}}", 503);
+        foreach (var (first, last) in new[] { (noLeader, Fail("DEADLINE_EXCEEDED", "any_node", "not_applied")), (quorumLost, noLeader) })
+        {
+            var now = DateTimeOffset.UtcNow;
+            var node = new Node(first, () => { now += TimeSpan.FromMinutes(20); return last(); });
+            var error = await Throws<AnchorholdException>(() => node.Client(it => it.Now = () => now).CreateAnchorAsync(new()));
+            Equal(("NO_LEADER", first == quorumLost), (error.Reason, error.Metadata.ContainsKey("quorum")));
+        }
+    },
     ["a token function that lacks a network is called again"] = async () =>
     {
         var (node, count) = (new Node(stored), 0);

@@ -217,7 +217,7 @@ export class Transport {
       if (!(result instanceof AnchorholdError)) return result;
       const { retry, outcome } = result.failure;
       tried.mayHaveApplied ||= outcome === "unknown";
-      if (result.reason || !tried.report?.reason) tried.report = result;
+      if (!tried.report || rankOf(result) >= rankOf(tried.report)) tried.report = result;
       if (retry === "new_credential") this.#credential.discard(fetching);
       // As after a restore into new nodes at the old addresses.
       if (result.metadata.cluster_id && tried.foreign.add(endpoint).size === this.endpoints.length) this.cluster = null;
@@ -352,4 +352,11 @@ async function within<T>(promise: Promise<T>, ms: number, signal: AbortSignal | 
 function innermost(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
   return error.cause instanceof Error ? innermost(error.cause) : error.message;
+}
+
+/** How much an error says about its cause. A call's last attempt is often too short to learn it. */
+function rankOf({ reason, metadata }: AnchorholdError): number {
+  if (reason === "REGION_UNAVAILABLE" || "quorum" in metadata) return 3;
+  if (reason === "DEADLINE_EXCEEDED") return 1;
+  return reason ? 2 : 0;
 }

@@ -37,6 +37,21 @@ test("a write is not sent again after the device has slept", async (t) => {
   assert.equal(requests.length, 1);
 });
 
+test("a short last attempt does not hide why the call failed", async (t) => {
+  let now = Date.now();
+  t.mock.method(Date, "now", () => now);
+  const quorumLost = (response) => response.writeHead(503).end(JSON.stringify({
+    code: "unavailable", message: "scripted", reason: "NO_LEADER", retry: "any_node", outcome: "not_applied", metadata: { quorum: "lost" },
+  }));
+  for (const [first, last, metadata] of [[NO_LEADER, fail("DEADLINE_EXCEEDED", "any_node", "not_applied"), {}], [quorumLost, NO_LEADER, { quorum: "lost" }]]) {
+    const { client } = await scripted(t, [first, (response) => {
+      now += 20 * 60_000;
+      last(response);
+    }]);
+    await assert.rejects(client.createAnchor({}), { reason: "NO_LEADER", metadata });
+  }
+});
+
 test("a write without a request id is sent again only if it was not applied", async (t) => {
   const { client, requests } = await scripted(t, [NO_LEADER, BROKEN, {}]);
   await assert.rejects(client.call("SplitShard", {}), { outcomeUnknown: true, requestId: undefined });
