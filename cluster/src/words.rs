@@ -3,16 +3,18 @@
 /// Characters that are shown of it.
 const WORDS_MAX: usize = 400;
 
-/// A process's latest panic with its message, or its last line that is no record in JSON; `None` if
+/// A process's latest panic or exit message, or its last line that is no record in JSON; `None` if
 /// there is neither.
 pub fn last_words(log: &str) -> Option<String> {
     let is_said = |line: &&str| !line.trim().is_empty() && !line.starts_with('{');
     let lines: Vec<&str> = log.lines().filter(is_said).collect();
     let is_panic = |line: &&str| line.starts_with("thread '") && line.contains("panicked at");
-    let words = match lines.iter().rposition(is_panic) {
-        Some(panic) => {
+    // A node goes on after a panic of the state engine at its start, and may end for another reason.
+    let is_exit = |line: &&str| line.starts_with("anchorhold: ");
+    let words = match lines.iter().rposition(|line| is_panic(line) || is_exit(line)) {
+        Some(start) => {
             // Behind the message stands how to see more.
-            let message = lines[panic..].iter().copied();
+            let message = lines[start..].iter().copied();
             message.take_while(|line| !line.starts_with("note: ")).collect::<Vec<_>>().join(" ")
         }
         None => (*lines.last()?).to_owned(),
@@ -34,6 +36,15 @@ mod tests {
                    note: run with `RUST_BACKTRACE=1` environment variable to display a backtrace\n";
         let words = "thread 'main' (7) panicked at src/lib.rs:1:2: no luck";
         assert_eq!(last_words(log).as_deref(), Some(words));
+    }
+
+    #[test]
+    fn a_panic_that_the_node_survived_does_not_hide_why_it_ended() {
+        let panic = "thread 'main' (7) panicked at sled-0.34.7/src/lib.rs:1:2:\nno luck\n";
+        let end = "anchorhold: stopped: the disk failed";
+        assert_eq!(last_words(&format!("{panic}{end}\n")).as_deref(), Some(end));
+        let words = last_words(&format!("{end}\n{panic}")).unwrap();
+        assert!(words.starts_with("thread 'main' (7) panicked"), "{words}");
     }
 
     #[test]
