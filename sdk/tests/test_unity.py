@@ -111,6 +111,10 @@ class Server(socketserver.ThreadingTCPServer):
     def url(self, host="127.0.0.1"):
         return f"https://{host}:{self.server_address[1]}"
 
+    def endpoints(self, host="127.0.0.1"):
+        """Two of them: with one, a client sends a late request again on a new connection."""
+        return [f"{self.url(host)}/{path}" for path in "ab"]
+
     def get_request(self):
         """The client's address holds the connection's number in place of the port."""
         connection, (host, _) = super().get_request()
@@ -147,7 +151,7 @@ class Runtime(unittest.TestCase):
         for driver in self.drivers:
             with self.subTest(f"{driver.name}: {name}"):
                 with Server(server_context(*chain), self.valid) as server:
-                    driver.connect(endpoints=[server.url(host)], caPem=ca_pem)
+                    driver.connect(endpoints=server.endpoints(host), caPem=ca_pem)
                     connection = driver("get", id="a")["connection"]
                 self.assertEqual(connection == "1", is_accepted)
 
@@ -214,12 +218,20 @@ class Runtime(unittest.TestCase):
         self.each(case)
 
     def test_calls_share_a_connection_and_open_watches_do_not_block_them(self):
-        def case(driver, _):
+        def case(driver, server):
+            driver.connect(endpoints=server.endpoints(), caPem=self.ca.pem())
             for _ in range(3):
                 self.assertTrue(driver("watch", space=1))
             for _ in range(2):
                 self.assertEqual(driver("get", id="a"), {"connection": "4"})
             self.assertEqual(driver("closeWhileWatching"), "ObjectDisposedException")
+
+        self.each(case)
+
+    def test_calls_to_a_single_endpoint_reuse_connections(self):
+        def case(driver, _):
+            connections = [driver("get", id="a")["connection"] for _ in range(10)]
+            self.assertLess(len(set(connections)), len(connections))
 
         self.each(case)
 
