@@ -1,8 +1,9 @@
 // Makes the README's picture: hosts an anchor in a rendered room, kills a zone, and resolves the anchor from another AR session.
+// It also makes the manual's picture of that room on the console's plan.
 // Usage: ANCHORHOLD_BINARY=... npm run picture
 
 import assert from "node:assert/strict";
-import { Client, type Frame, grayFromRgba, type Intrinsics, type Resolved, type XrPose } from "anchorhold";
+import { Client, type Frame, grayFromRgba, type Intrinsics, link, type Resolved, type XrPose } from "anchorhold";
 import type { Page } from "playwright-core";
 import { LIVING_ROOM, PLANT } from "../../examples/notes/src/room/living-room.js";
 import { compose, distance, inverse, product } from "../../sdk/typescript/src/poses.js";
@@ -10,6 +11,7 @@ import { type Demo, launchBrowser, shows, signIn, startDemo } from "../test/demo
 import { render } from "./picture/render.js";
 
 const OUTPUT = "../docs/images/overview.jpg";
+const PLAN_OUTPUT = "../docs/images/console-room.png";
 const WINDOW = { viewport: { width: 1000, height: 900 }, deviceScaleFactor: 1.7 };
 const STYLE = `
   body { margin: 0; padding: 14px; display: grid; grid-template-columns: 1fr 1fr; gap: 14px 24px; font: 19px Inter, sans-serif; color: #1b2636 }
@@ -28,6 +30,9 @@ const SECOND_FROM_ROOM: XrPose = { position: { x: 3, y: -1.4, z: -2 }, orientati
 const TAPPED: XrPose = { position: PLANT, orientation: { x: 0, y: 0, z: 0, w: 1 } };
 const FIRST_WALK = [-22, -17, -12, -7, -2, 3, 8, 13].map((degrees) => viewpoint(degrees, 2.2, 1.35));
 const SECOND_WALK = [34, 30, 26, 22].map((degrees) => viewpoint(degrees, 1.9, 1.25));
+/** A local space has z up, and an AR session has y up. */
+const SPACE_FROM_ROOM: XrPose = { position: { x: 2.1, y: 4, z: 0 }, orientation: { x: Math.SQRT1_2, y: 0, z: 0, w: Math.SQRT1_2 } };
+const NOTES = { "Lamp": { x: -1.7, y: 1.4, z: 0.35 }, "Spare key": { x: -0.45, y: 1.4, z: 0.03 }, "Books": { x: 1.5, y: 1.2, z: 0.3 } };
 
 /** A camera on a circle around the plant, which looks just above it. */
 function viewpoint(degrees: number, radiusM: number, heightM: number): XrPose {
@@ -85,6 +90,25 @@ async function zones(page: Page, demo: Demo): Promise<Buffer> {
   return page.screenshot({ clip: { x: x - 8, y: y - 8, width: width + 16, height: lastRow.y + lastRow.height - y + 11 } });
 }
 
+/** Hosts the plant in a local space, links three notes to it, and takes a screenshot of the console's plan. */
+async function plan(page: Page, demo: Demo, client: Client, frames: Frame[]): Promise<void> {
+  const inSpace = (at: XrPose): object => {
+    const { position: { x, y, z }, orientation } = compose(SPACE_FROM_ROOM, at);
+    return { local: { space: 7, xM: x, yM: y, zM: z, orientation } };
+  };
+  const { anchor } = await client.host(frames, TAPPED, { pose: inSpace(TAPPED), properties: { name: "Plant" } });
+  for (const [name, position] of Object.entries(NOTES)) {
+    const at = { ...TAPPED, position };
+    await client.createAnchor({ pose: inSpace(at), properties: { name }, links: [link(anchor, TAPPED, at)] });
+  }
+  await page.goto(`${demo.console_url}#anchor=${anchor.id}`);
+  await signIn(page, demo.apiKey, "");
+  await shows(page, ".neighbors", "from Books");
+  await page.locator('#plan .landmarks[d^="M"]').waitFor({ state: "attached" });
+  await page.getByText("Zoom to it").click();
+  await page.screenshot({ path: PLAN_OUTPUT });
+}
+
 const frames = FIRST_WALK.map((view) => frame(view, view));
 // Anchors all over the Earth give the demo several shards.
 const rows = Array.from({ length: 600 }, (_, at) => `${at / 5 - 60},${((at * 137.5) % 360) - 180}\n`);
@@ -93,12 +117,13 @@ try {
   const connect = (): Client => new Client({ endpoints: demo.nodes.map((it) => `http://${it.client_address}`), token: demo.apiKey });
   const pose = { geo: { latitudeDeg: 47.3769, longitudeDeg: 8.5417 } };
   const { anchor } = await connect().host(frames, TAPPED, { pose, properties: { note: "Water me on Fridays" } });
+  const browser = await launchBrowser();
+  await plan(await browser.newPage({ viewport: { width: 1000, height: 680 }, reducedMotion: "reduce" }), demo, connect(), frames);
   await demo.run("zone", "kill", "b");
   const found = await resolve(connect(), anchor.id);
   const errorM = distance(found.pose.position, compose(SECOND_FROM_ROOM, TAPPED).position);
   console.log(`resolved with ${found.inliers} inliers, ${(1000 * errorM).toFixed(0)} mm from where it was hosted`);
 
-  const browser = await launchBrowser();
   const screenshot = await zones(await browser.newPage(WINDOW), demo);
   const [page, first] = [await browser.newPage(WINDOW), FIRST_WALK[2] ?? assert.fail("the first walk is too short")];
   await page.setContent(`<!doctype html><style>${STYLE}</style>
