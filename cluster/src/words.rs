@@ -3,16 +3,17 @@
 /// Characters that are shown of it.
 const WORDS_MAX: usize = 400;
 
-/// A process's latest panic or exit message, or its last line that is no record in JSON; `None` if
-/// there is neither.
+/// A process's latest panic with its message, or the exit message that follows it. Without a panic,
+/// its last line that is no record in JSON; `None` if there is none.
 pub fn last_words(log: &str) -> Option<String> {
     let is_said = |line: &&str| !line.trim().is_empty() && !line.starts_with('{');
     let lines: Vec<&str> = log.lines().filter(is_said).collect();
     let is_panic = |line: &&str| line.starts_with("thread '") && line.contains("panicked at");
-    // A node goes on after a panic of the state engine at its start, and may end for another reason.
-    let is_exit = |line: &&str| line.starts_with("anchorhold: ");
-    let words = match lines.iter().rposition(|line| is_panic(line) || is_exit(line)) {
-        Some(start) => {
+    let is_exit = |line: &&str| line.starts_with("anchorhold: ") || line.starts_with("error: ");
+    let words = match lines.iter().rposition(is_panic) {
+        Some(panic) => {
+            // A node goes on after a panic of the state engine, and may end for another reason.
+            let start = panic + lines[panic..].iter().rposition(is_exit).unwrap_or(0);
             // Behind the message stands how to see more.
             let message = lines[start..].iter().copied();
             message.take_while(|line| !line.starts_with("note: ")).collect::<Vec<_>>().join(" ")
@@ -41,10 +42,12 @@ mod tests {
     #[test]
     fn a_panic_that_the_node_survived_does_not_hide_why_it_ended() {
         let panic = "thread 'main' (7) panicked at sled-0.34.7/src/lib.rs:1:2:\nno luck\n";
-        let end = "anchorhold: stopped: the disk failed";
-        assert_eq!(last_words(&format!("{panic}{end}\n")).as_deref(), Some(end));
-        let words = last_words(&format!("{end}\n{panic}")).unwrap();
-        assert!(words.starts_with("thread 'main' (7) panicked"), "{words}");
+        for end in ["anchorhold: stopped: the disk failed", "error: the address is in use"] {
+            let log = format!("{panic}note: run with a backtrace\n{end}\n");
+            assert_eq!(last_words(&log).as_deref(), Some(end));
+            let words = last_words(&format!("{end}\n{panic}")).unwrap();
+            assert!(words.starts_with("thread 'main' (7) panicked"), "{words}");
+        }
     }
 
     #[test]
