@@ -92,8 +92,7 @@ enum Command {
     Man(man::ManArgs),
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     // 2 is a verdict of `chaos`, and no word for a flag that it does not know.
     let is_chaos = std::env::args_os().nth(1).is_some_and(|command| command == "chaos");
     let cli = match parse() {
@@ -104,7 +103,16 @@ async fn main() -> ExitCode {
             return code;
         }
     };
-    match run(cli.command).await {
+    let runtime = match cli.command {
+        Command::Start(_) => node::runtime::build(),
+        _ => tokio::runtime::Runtime::new(),
+    };
+    // Dropping a runtime waits for its blocking work, so an error is printed before that.
+    let result = match &runtime {
+        Ok(runtime) => runtime.block_on(run(cli.command)),
+        Err(error) => Err(anyhow::anyhow!("cannot start the async runtime: {error}")),
+    };
+    match result {
         Ok(code) => code,
         Err(error) => {
             output::tell_lines(&format!("error: {}", output::error_text(&error)));

@@ -7,6 +7,7 @@ pub(crate) mod start;
 pub(crate) mod init;
 pub(crate) mod config;
 mod panics;
+pub(crate) mod runtime;
 pub(crate) mod debug;
 mod bundle;
 mod debug_online;
