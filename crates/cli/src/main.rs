@@ -103,10 +103,8 @@ fn main() -> ExitCode {
             return code;
         }
     };
-    let runtime = match cli.command {
-        Command::Start(_) => node::runtime::build(),
-        _ => tokio::runtime::Runtime::new(),
-    };
+    let is_node = matches!(cli.command, Command::Start(_));
+    let runtime = if is_node { node::runtime::build() } else { tokio::runtime::Runtime::new() };
     // Dropping a runtime waits for its blocking work, so an error is printed before that.
     let result = match &runtime {
         Ok(runtime) => runtime.block_on(run(cli.command)),
