@@ -33,7 +33,8 @@ async function fetchGrant(user: string): Promise<Grant> {
     const reason = response.status === BLOCKED ? "SUBJECT_BLOCKED" : "";
     throw new AnchorholdError({ code: "permission_denied", reason, message: await response.text(), retry: "never", outcome: "not_applied" });
   }
-  if (!response.ok) throw new Error(await response.text());
+  // The client retries by the first status in the text, and a proxy's error page may name others.
+  if (!response.ok) throw new Error(`HTTP ${response.status}: ${await response.text()}`);
   const grant = await response.json() as Grant;
   localStorage.setItem("endpoints", JSON.stringify(grant.endpoints));
   return grant;

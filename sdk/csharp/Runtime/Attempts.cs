@@ -47,6 +47,8 @@ namespace Anchorhold
         private double timeMs;
         // When a piece of the body was last written, by the running clock.
         private long pieceMs;
+        // The first error of FetchToken. Retries may cause others, as by using up a one-time code.
+        private Exception? tokenError;
         private int failures, timeouts;
         private bool mayHaveApplied, hasRefreshed;
 
@@ -114,6 +116,7 @@ namespace Anchorhold
                 ThrowIfEnded(cancel);
                 var fetching = transport.Credential.GetAsync(transport.Closed);
                 if (await TokenAsync(fetching, cancel).ConfigureAwait(false) is not { } token) continue;
+                tokenError = null;
                 // After every wait: a device that has slept must not send a request id that nodes have forgotten.
                 if (report != null && LeftMs <= 0) throw Final(report);
                 var endpoint = transport.Endpoint;
@@ -173,7 +176,9 @@ namespace Anchorhold
             transport.Credential.Discard(fetching);
             var cause = fetching.Exception?.InnerException;
             var pauseMs = Math.Min(PauseMsMin * Math.Pow(2, failures++), PauseMsMax);
-            if (!FetchesTokenOnce && transport.Credential.MayFetchAgain(cause) && LeftMs > pauseMs)
+            var isFinal = FetchesTokenOnce || !transport.Credential.MayFetchAgain(cause);
+            if (!isFinal) cause = tokenError ??= cause;
+            if (!isFinal && LeftMs > pauseMs)
             {
                 await Task.Delay(TimeSpan.FromMilliseconds(pauseMs), cancel).ConfigureAwait(false);
                 return null;

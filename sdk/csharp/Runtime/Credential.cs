@@ -2,11 +2,8 @@
 #nullable enable
 using System;
 using System.Diagnostics;
-using System.IO;
 using System.Linq;
-using System.Net;
 using System.Net.Http;
-using System.Net.Sockets;
 using System.Text.RegularExpressions;
 using System.Threading;
 using System.Threading.Tasks;
@@ -15,13 +12,15 @@ namespace Anchorhold
 {
     internal sealed class Credential
     {
-        // Failures in a row, other than of the network, after which a call fails.
+        // Refusals in a row after which a call fails.
         private const int TriesMax = 3;
-        // The whole client pauses after such a failure, and twice as long after the next.
+        // The whole client pauses after a refusal, and twice as long after the next.
         private const double PauseMsMin = 100;
         private const double PauseMsMax = 30_000;
         // During a longer pause, calls fail at once with the last error.
         private const double WaitMsMax = 1000;
+        // An HTTP status in an error's text, and no port, part of a URL or an id, or duration.
+        private const string Status = @"(?i)(?:(?:status|code)\W{0,3}|(?<![\w.:/=-]))(40[0-4]|429|5\d\d)(?![\w/-]|\.\d| ms)";
 
         private readonly Func<CancellationToken, Task<string>>? fetchToken;
         private readonly object gate = new();
@@ -59,23 +58,26 @@ namespace Anchorhold
         /// <summary>Whether a call goes on after a fetch has failed. One that ran out of time has no cause.</summary>
         public bool MayFetchAgain(Exception? cause)
         {
-            if (cause is ArgumentException or UnauthorizedAccessException or AnchorholdException { Failure: { Retry: "never" } }) return false;
-            lock (gate) return cause == null || IsOfNetwork(cause) || pause.Failures < TriesMax;
+            lock (gate) return !IsFinal(cause) && (!IsRefusal(cause) || pause.Failures < TriesMax);
         }
 
-        private static bool IsOfNetwork(Exception? error) => error switch
-        {
-            null or FileNotFoundException or UnauthorizedAccessException or ArgumentException => false,
-            AnchorholdException ours => ours.Failure.Retry is not ("never" or "new_credential"),
-            WebException web => web.Status != WebExceptionStatus.ProtocolError,
-            HttpRequestException http => http.InnerException != null || !HasStatus(http),
-            IOException or SocketException or TimeoutException or OperationCanceledException => true,
-            _ => IsOfNetwork(error.InnerException),
-        };
+        private static bool IsFinal(Exception? error) =>
+            error is ArgumentException or UnauthorizedAccessException or AnchorholdException { Failure: { Retry: "never" } };
 
-        /// <summary>The property is missing in .NET Standard 2.1, and Mono names the status only in the message.</summary>
-        private static bool HasStatus(HttpRequestException error) =>
-            error.GetType().GetProperty("StatusCode")?.GetValue(error) != null || Regex.IsMatch(error.Message, @"(^|\s)[345]\d\d\b");
+        /// <summary>Whether it is final, or the first status that it or its causes name is 400 to 404.</summary>
+        private static bool IsRefusal(Exception? error)
+        {
+            if (IsFinal(error)) return true;
+            for (; error != null; error = error.InnerException)
+            {
+                if (error is AnchorholdException ours) return ours.Failure.Retry is "never" or "new_credential";
+                // The property is missing in .NET Standard 2.1.
+                var status = (error as HttpRequestException)?.GetType().GetProperty("StatusCode")?.GetValue(error);
+                var named = Regex.Match($"{status:D} {error.Message}", Status);
+                if (named.Success) return named.Groups[1].Value.StartsWith("40", StringComparison.Ordinal);
+            }
+            return false;
+        }
 
         private static string Checked(string? secret)
         {
@@ -93,7 +95,7 @@ namespace Anchorhold
                 lock (gate) pause = default;
                 return secret;
             }
-            catch (Exception cause) when (!IsOfNetwork(cause))
+            catch (Exception cause) when (IsRefusal(cause))
             {
                 lock (gate)
                 {

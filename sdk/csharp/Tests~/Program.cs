@@ -77,6 +77,40 @@ var tests = new Dictionary<string, Func<Task>>
             Equal(expected, count);
         }
     },
+    ["only a status from 400 to 404 is a refusal"] = () =>
+    {
+        IEnumerable<Exception> Errors(params string[] texts) => texts.Select(it => new HttpRequestException(it));
+        Exception[] refusals =
+        [
+            .. Errors("400 (Bad Request)", "an error: (404) Not Found.", "status=401", "port 443: HTTP 403"),
+            new IOException("no token", new WebException("401")), new HttpRequestException("no", null, HttpStatusCode.Forbidden),
+        ];
+        Exception[] others =
+        [
+            .. Errors("", "no", "503 (Service Unavailable)", "HTTP 405", "HTTP 429: 400 calls at most", "HTTP 502: upstream said 401"),
+            .. Errors("port=443", "port=401", "host:403", "/users/404", "id 7-401-a", "4010", "400 ms"),
+            new HttpRequestException("no", null, HttpStatusCode.ServiceUnavailable), new InvalidOperationException(),
+        ];
+        return Task.WhenAll(refusals.Concat(others).Select(async error =>
+        {
+            var count = 0;
+            var call = new Node(stored).Client(it => (it.Token, it.FetchToken) = (null, _ => ++count <= 4 ? throw error : Task.FromResult("t"))).GetAnchorAsync("a");
+            await Task.WhenAny(call);
+            Equal((error.Message, refusals.Contains(error)), (error.Message, call.IsFaulted));
+        }));
+    },
+    ["a token function's first error is reported, and a long outage leaves no pause"] = async () =>
+    {
+        var (now, count) = (DateTimeOffset.UnixEpoch, 0);
+        Task<string> Restarting(CancellationToken _)
+        {
+            if (++count == 5) now += TimeSpan.FromMinutes(5);
+            return count <= 5 ? throw new HttpRequestException($"503, error {count}") : Task.FromResult("t");
+        }
+        var client = new Node(stored).Client(it => (it.Token, it.FetchToken, it.Now) = (null, Restarting, () => now));
+        Equal("no token: 503, error 1", (await Throws<AnchorholdException>(() => client.GetAnchorAsync("a"))).Message);
+        Equal("a", (await client.GetAnchorAsync("a")).Id);
+    },
     ["a token function's error keeps its reason"] = async () =>
     {
         var client = new Node(stored).Client(it => (it.Token, it.FetchToken) = (null, _ => throw new AnchorholdException(Reasons.SubjectBlocked, "erased")));

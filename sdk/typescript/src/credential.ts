@@ -4,28 +4,28 @@ import { AnchorholdError } from "./error.js";
 import { sleep } from "./sleep.js";
 import type { ClientOptions } from "./transport.js";
 
-/** Failures in a row, other than of the network, after which a call fails. */
+/** Refusals in a row after which a call fails. */
 const TRIES_MAX = 3;
-/** The whole client pauses after such a failure, and twice as long after the next. */
+/** The whole client pauses after a refusal, and twice as long after the next. */
 const PAUSE_MS_MIN = 100;
 const PAUSE_MS_MAX = 30_000;
 /** During a longer pause, calls fail at once with the last error. */
 const WAIT_MS_MAX = 1000;
-/** `fetch` rejects with a plain `TypeError`, in each runtime's own words. */
-const FETCH_FAILED = /failed to fetch|fetch failed|load failed|network|connection|offline|timed out|terminated/i;
-const NETWORK_CODE = /^(ECONN|ENET|EHOST|ENOTFOUND|EAI_|ETIMEDOUT|EPIPE|ERR_NETWORK)/;
+/** An HTTP status in an error's text, and no port, part of a URL or an id, or duration. */
+const STATUS = /(?:(?:status|code)\W{0,3}|^|[^\w.:/=-])(40[0-4]|429|5\d\d)(?![\w/-]|\.\d| ms)/i;
 const CAUSES_MAX = 8;
 
 /** No retry mends it. */
 class MalformedToken extends TypeError {}
 
-function isOfNetwork(error: unknown, depth = 0): boolean {
-  if (error instanceof AnchorholdError) return !["never", "new_credential"].includes(error.failure.retry);
-  if (!(error instanceof Error) || depth === CAUSES_MAX) return false;
-  return ["TimeoutError", "AbortError", "NetworkError"].includes(error.name)
-    || (error.name === "TypeError" && FETCH_FAILED.test(error.message))
-    || ("code" in error && NETWORK_CODE.test(String(error.code)))
-    || isOfNetwork(error.cause, depth + 1);
+/** Whether it is final, or the first status that it or its causes name is 400 to 404. */
+function isRefusal(error: unknown, depth = 0): boolean {
+  if (error instanceof AnchorholdError) return ["never", "new_credential"].includes(error.failure.retry);
+  if (error instanceof MalformedToken) return true;
+  if (!error || depth === CAUSES_MAX) return false;
+  const { status, message = error, cause } = error as Record<string, unknown>;
+  const named = STATUS.exec([status, message].filter((it) => typeof it === "string" || typeof it === "number").join(" "))?.[1];
+  return named ? named.startsWith("40") : isRefusal(cause, depth + 1);
 }
 
 /** The error of a call whose token function has thrown `cause`. */
@@ -56,7 +56,7 @@ export class Credential {
   /** Whether a call goes on after `get` has failed with `cause`. */
   mayFetchAgain(cause: unknown): boolean {
     if (cause instanceof MalformedToken || (cause instanceof AnchorholdError && cause.failure.retry === "never")) return false;
-    return isOfNetwork(cause) || (this.#pause?.failures ?? 0) < TRIES_MAX;
+    return !isRefusal(cause) || (this.#pause?.failures ?? 0) < TRIES_MAX;
   }
 
   private async fetch(): Promise<string> {
@@ -71,7 +71,7 @@ export class Credential {
     } catch (cause) {
       const before = this.#pause?.failures ?? 0;
       const until = performance.now() + Math.min(PAUSE_MS_MIN * 2 ** before, PAUSE_MS_MAX);
-      if (!isOfNetwork(cause)) this.#pause = { failures: before + 1, until, cause };
+      if (isRefusal(cause)) this.#pause = { failures: before + 1, until, cause };
       throw cause;
     }
   }

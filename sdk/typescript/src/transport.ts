@@ -18,8 +18,8 @@ export interface ClientOptions {
   /** URLs of nodes in different zones or of a balancer, as a list or separated by commas. */
   endpoints: string | string[];
   /**
-   * A token or key, or a function that fetches a token: at first, and whenever a node refuses it. After an error of the network it
-   * is called again until the call's timeout, and after any other twice, except an `AnchorholdError` that is never to be retried.
+   * A token or key, or a function that fetches a token: at first, and whenever a node refuses it. If it throws, it is called again until
+   * the call's timeout, but only twice if the error names a status from 400 to 404, and not after an `AnchorholdError` with `retry: "never"`.
    */
   token: string | (() => string | Promise<string>);
   /**
@@ -101,6 +101,16 @@ async function gzip(bytes: Uint8Array<ArrayBuffer>): Promise<Uint8Array<ArrayBuf
   return new Uint8Array(await new Response(new Blob([bytes]).stream().pipeThrough(new CompressionStream("gzip"))).arrayBuffer());
 }
 
+/**
+ * Keeps the `fetch` of Node.js on HTTP/1.1. Since version 26 it prefers HTTP/2, where the copies of a request share a frozen connection,
+ * and where aborting them can crash the process. The symbol, which is undocumented, holds the global dispatcher without HTTP/2.
+ */
+function http1Options(): { dispatcher?: unknown } {
+  // Node.js sets the symbol when `Response` is first read.
+  const dispatcher: unknown = typeof Response === "function" && Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.1"));
+  return dispatcher ? { dispatcher } : {};
+}
+
 /** The answer of a node of 0.2.0 to a compressed request. */
 class UnsupportedMediaType extends AnchorholdError {}
 
@@ -120,6 +130,8 @@ class Attempts {
   hasRefreshed = false;
   /** The error to report when time is over: a node's reason says more than a dead connection. */
   report: AnchorholdError | undefined;
+  /** The token function's first error. Retries may cause others, as by using up a one-time code. */
+  tokenError: unknown;
   /** Endpoints that will never serve the call. */
   readonly refusing = new Set<string>();
   /** Endpoints of another cluster than the client's. */
@@ -204,12 +216,14 @@ export class Transport {
       const token = await within(fetching, leftMs(), signal).catch((cause: unknown) => {
         signal?.throwIfAborted();
         this.#credential.discard(fetching);
+        tried.tokenError ??= cause;
         const isFinal = options.fetchesTokenOnce === true || !this.#credential.mayFetchAgain(cause);
         const pauseMs = backoffMs(++tried.failures);
         if (this.retries && !isFinal && leftMs() > pauseMs) return sleep(pauseMs, signal);
-        throw final(noToken(cause));
+        throw final(noToken(isFinal ? cause : tried.tokenError));
       });
       if (typeof token !== "string") continue;
+      tried.tokenError = undefined;
       // After every wait: a device that has slept must not send a request id that nodes have forgotten.
       if (tried.report && leftMs() <= 0) throw final(tried.report);
       const endpoint = this.endpoints[this.current] ?? "";
@@ -264,7 +278,7 @@ export class Transport {
       abortIn(timeMs);
       const post = async (lost?: AbortSignal): Promise<Response> => {
         const signal = AbortSignal.any([timeout.signal, call.signal, lost].filter((it) => it !== undefined));
-        const answer = await fetch(call.url, { method: "POST", headers, body, signal, redirect: "error" });
+        const answer = await fetch(call.url, { method: "POST", headers, body, signal, redirect: "error", ...http1Options() });
         if (answer.status === 415) throw new UnsupportedMediaType((await errorOf(answer)).failure);
         if (!answer.ok) throw await errorOf(answer);
         return answer;

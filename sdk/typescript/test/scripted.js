@@ -31,7 +31,10 @@ export async function scripted(t, script, { features = ["jpeg", "format-4"], ...
     else response.end(JSON.stringify(step));
   }).listen(0, "127.0.0.1");
   await once(server, "listening");
-  t.after(() => server.close().closeAllConnections());
+  t.after(() => {
+    server.close();
+    server.closeAllConnections();
+  });
   const endpoints = `http://127.0.0.1:${server.address().port}`;
   return { requests, client: new Client({ endpoints, token: "secret", timeoutMs: 300_000, ...options }) };
 }

@@ -26,6 +26,48 @@ test("a token function without a network gets more tries", async (t) => {
   assert.equal((await client.getAnchor("a")).id, "a");
 });
 
+test("only a status from 400 to 404 is a refusal", async (t) => {
+  const errorsOf = (...texts) => texts.map((text) => new Error(text));
+  const refusals = [
+    ...errorsOf("Request failed with status code 400", "404 Not Found", "status=401", "port 443: HTTP 403"),
+    new Error("no token", { cause: new Error("401") }), new Response("", { status: 403 }), "401",
+  ];
+  const others = [
+    ...errorsOf("", "no", "503", "HTTP 405", "HTTP 429: 400 calls at most", "HTTP 502: upstream said 401"),
+    ...errorsOf("port=443", "port=401", "host:403", "/users/404", "id 7-401-a", "4010", "400 ms"),
+    new Response("", { status: 503 }), undefined,
+  ];
+  await Promise.all([...refusals, ...others].map(async (error) => {
+    let count = 0;
+    const { client } = await scripted(t, [ANCHOR], { token: () => (++count <= 4 ? Promise.reject(error) : "t") });
+    const outcome = await client.getAnchor("a").then(({ id }) => id, ({ code }) => code);
+    assert.equal(outcome, refusals.includes(error) ? "unauthenticated" : "a", String(error));
+  }));
+});
+
+test("a token function's first error is reported, and a long outage leaves no pause", async (t) => {
+  let [now, count] = [0, 0];
+  t.mock.method(performance, "now", () => now);
+  const token = () => {
+    if (++count === 5) now += 300_000;
+    return count <= 5 ? Promise.reject(new Error(`503, error ${count}`)) : "t";
+  };
+  const { client } = await scripted(t, [ANCHOR], { token });
+  await assert.rejects(client.getAnchor("a"), /no token: 503, error 1/);
+  assert.equal((await client.getAnchor("a")).id, "a");
+});
+
+test("requests go through the app's global dispatcher, and never allow HTTP/2", async (t) => {
+  const { client } = await scripted(t, [ANCHOR]);
+  await client.getAnchor("a");
+  // Before Node.js 26 there is only the first, which does not use HTTP/2 by default.
+  const newer = globalThis[Symbol.for("undici.globalDispatcher.2")];
+  const dispatch = t.mock.method(newer ?? globalThis[Symbol.for("undici.globalDispatcher.1")], "dispatch");
+  await client.getAnchor("a");
+  assert.ok(dispatch.mock.callCount() > 0);
+  if (parseInt(process.versions.node) >= 26) assert.equal(dispatch.mock.calls[0].arguments[0].allowH2, false);
+});
+
 test("a token function's error keeps its reason", async (t) => {
   const blocked = new AnchorholdError({ code: "permission_denied", reason: "SUBJECT_BLOCKED", message: "", retry: "never", outcome: "not_applied" });
   const { client } = await scripted(t, [ANCHOR], { token: () => Promise.reject(blocked) });

@@ -6,10 +6,8 @@ import time
 from collections.abc import Callable
 from typing import TypeAlias
 
-import grpc
-
 from anchorhold import _check
-from anchorhold._errors import AnchorholdError, PermissionDenied, Unauthenticated, Unavailable
+from anchorhold._errors import AnchorholdError, PermissionDenied, Unauthenticated
 from anchorhold._types import Token
 
 TokenSource: TypeAlias = str | Token | Callable[[], str | Token]
@@ -17,25 +15,19 @@ TokenSource: TypeAlias = str | Token | Callable[[], str | Token]
 # gRPC refuses a very long header before a node can say this.
 _TOKEN_BYTES_MAX = 12 * 1024
 _TOO_LONG = "the token is longer than 12 KiB: have its issuer leave out claims, such as groups"
-# Failures in a row, other than of the network, after which a call fails.
+# Refusals in a row after which a call fails.
 _TRIES_MAX = 3
-# The whole client pauses after such a failure, and twice as long after the next.
+# The whole client pauses after a refusal, and twice as long after the next.
 _PAUSE_S_MIN = 0.1
 _PAUSE_S_MAX = 30.0
 # During a longer pause, calls fail at once with the last error.
 _WAIT_S_MAX = 1.0
-# For so long the first error is reported. Retries may cause others, as by using up a one-time code.
-_FIRST_ERROR_S = 5.0
 # With these a token function gives up.
 _FINAL = ValueError, TypeError, RuntimeError, PermissionDenied, Unauthenticated
-# Errors of the network that are no `OSError`: of httpx, aiohttp, urllib3, asyncio and http.client.
-_NETWORK_CLASSES = {
-    "TransportError",
-    "ClientConnectionError",
-    "ProtocolError",
-    "TimeoutError",
-    "IncompleteRead",
-}
+# An HTTP status in an error's text, and no port, part of a URL or an id, or duration.
+_STATUS = re.compile(
+    r"(?:(?:status|code)\W{0,3}|(?<![\w.:/=-]))(40[0-4]|429|5\d\d)(?![\w/-]|\.\d| ms)", re.I
+)
 _CAUSES_MAX = 8
 
 
@@ -46,17 +38,15 @@ def _secret(name: str, value: object) -> str:
     return secret
 
 
-def _is_of_network(error: BaseException | None, depth: int = 0) -> bool:
-    if error is None or depth == _CAUSES_MAX or isinstance(error, _FINAL):
+def _is_refusal(error: BaseException | None, depth: int = 0) -> bool:
+    """Whether it is final, or the first status that it or its causes name is 400 to 404."""
+    if error is None or depth == _CAUSES_MAX:
         return False
-    classes = {it.__name__ for it in type(error).__mro__}
-    if isinstance(error, OSError):
-        # In urllib and requests, a response such as 401 is an `OSError` too.
-        return classes.isdisjoint({"HTTPError", "PermissionError", "FileNotFoundError"})
-    if isinstance(error, grpc.Call):
-        return error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
-    is_known = isinstance(error, Unavailable) or not classes.isdisjoint(_NETWORK_CLASSES)
-    return is_known or _is_of_network(error.__cause__, depth + 1)
+    if depth == 0 and isinstance(error, _FINAL):
+        return True
+    if named := _STATUS.search(str(error)):
+        return named[1].startswith("40")
+    return _is_refusal(error.__cause__, depth + 1)
 
 
 class Credential:
@@ -66,11 +56,10 @@ class Credential:
         self._fetch = source if callable(source) else None
         self._secret = None if callable(source) else _secret(name, source)
         self._lock = threading.Lock()
-        # Since the last success: the error to report, and when the first one came.
+        # Since the last success: the error to report, and how many errors were refusals.
         self._error: Exception | None = None
-        self._failing_since = self._paused_until = 0.0
-        # Of these errors, those that were not of the network.
-        self._failures = 0
+        self._refusals = 0
+        self._paused_until = 0.0
         self._may_retry = False
 
     @property
@@ -78,7 +67,7 @@ class Credential:
         return self._fetch is not None
 
     def wait_s(self) -> float:
-        """The rest of the pause after a failure, if a call should wait for it before `get`."""
+        """The rest of the pause after a refusal, if a call should wait for it before `get`."""
         left_s = self._paused_until - time.monotonic()
         return left_s if 0 < left_s <= _WAIT_S_MAX else 0.0
 
@@ -114,18 +103,18 @@ class Credential:
         assert self._fetch is not None
         try:
             self._secret = _secret("the token function's result", self._fetch())
-            self._error, self._failures = None, 0
+            self._error, self._refusals = None, 0
         except Exception as error:
             self._note_failure(error, time.monotonic())
 
     def _note_failure(self, error: Exception, now: float) -> None:
-        is_final, is_of_network = isinstance(error, _FINAL), _is_of_network(error)
-        if self._error is None:
-            self._error, self._failing_since = error, now
-        elif is_final or self._failing_since + _FIRST_ERROR_S < now:
+        is_refusal = _is_refusal(error)
+        # Of other errors the first is kept. Retries may cause more, as by using up a one-time code.
+        if is_refusal or self._error is None or _is_refusal(self._error):
             self._error = error
-        if not is_of_network:
-            pause_s = _PAUSE_S_MIN * (1 << min(self._failures, 16))
+        if is_refusal:
+            pause_s = _PAUSE_S_MIN * (1 << min(self._refusals, 16))
             self._paused_until = now + min(pause_s, _PAUSE_S_MAX)
-            self._failures += 1
-        self._may_retry = is_of_network or (not is_final and self._failures < _TRIES_MAX)
+            self._refusals += 1
+        has_tries_left = not is_refusal or self._refusals < _TRIES_MAX
+        self._may_retry = has_tries_left and not isinstance(error, _FINAL)
