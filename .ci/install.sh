@@ -3,6 +3,9 @@
 # A tool that cannot be installed fails its check: a skipped check would let CI pass untested.
 tools=$PWD/target/ci
 mkdir -p "$tools"
+# The TypeScript SDK is tested with these. It allows 20.3, of which conda-forge has no build.
+# shellcheck disable=SC2034
+node_newest=26 node_oldest=20.5.1
 
 not_installed() { # what
     echo "error: could not install $1" >&2
@@ -24,6 +27,10 @@ conda_install() { # directory, a file that it then has, packages...
 
 install_dotnet() {
     command -v dotnet >/dev/null || conda_install "$tools/dotnet" lib/dotnet/dotnet dotnet-sdk=8
+}
+
+install_node() { # version
+    conda_install "$tools/node-$1" bin/node "nodejs=$1"
 }
 
 # Puts conda-forge's build of a Rust release first on PATH.

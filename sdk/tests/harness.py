@@ -30,6 +30,8 @@ MONO_OLD_HANDLER = ["env", "MONO_PATH=old-handler", "mono"]
 if HAS_MONO:
     DRIVERS["csharp-mono"] = ["mono", "dotnet/mono/Driver.dll"]
     DRIVERS["csharp-mono-old"] = [*MONO_OLD_HANDLER, "dotnet/mono/Driver.dll", "old-handler"]
+if (PROJECTS / "node/oldest-node").exists():
+    DRIVERS["typescript-oldest"] = ["node/oldest-node", "node/driver.mjs"]
 # In the short tier, Mono with its usual handler runs only the cases of the runtime and the device.
 RUNTIMES = [name for name in DRIVERS if cluster.IS_LONG or name != "csharp-mono"]
 WIDTH, HEIGHT, FOCAL_PX, CENTER_PX = 320, 240, (280.0, 284.0), (157.0, 123.0)
