@@ -103,6 +103,31 @@ impl SmallDisks {
         Ok(taken)
     }
 
+    /// Leaves a node's disk its free bytes, and hardly an inode.
+    ///
+    /// # Errors
+    /// If the disk cannot be mounted again.
+    pub fn take_inodes(&self, node: usize) -> anyhow::Result<()> {
+        let found = rustix::fs::statvfs(self.disk(node))?;
+        // A few more than are in use: the node may create a file right now.
+        self.set_inodes(node, found.f_files - found.f_favail + 8)
+    }
+
+    /// Gives a node's disk so many inodes in all.
+    ///
+    /// # Errors
+    /// If the disk cannot be mounted again.
+    pub fn set_inodes(&self, node: usize, inodes: u64) -> anyhow::Result<()> {
+        let mut command = Command::new("nsenter");
+        command.args(["--target", &self.holder.id().to_string(), "--user", "--mount"]);
+        command.args(["--preserve-credentials", "--", "mount", "--options-mode=ignore", "-o"]);
+        command.arg(format!("remount,nr_inodes={inodes}"));
+        let output =
+            command.arg(self.directory.path().join("cluster").join(NODES[node])).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    }
+
     fn free_bytes(&self, node: usize) -> anyhow::Result<u64> {
         let found = rustix::fs::statvfs(self.disk(node))?;
         Ok(found.f_bavail.saturating_mul(found.f_frsize))

@@ -7,9 +7,11 @@
 //! A restore keeps no state of its own. Run again, it compares the backup with what the cluster holds
 //! and sends the rest.
 //!
-//! Not here: which account goes where (`plan`), who was erased (`subjects`), the anchors of one file (`send`).
+//! Not here: which account goes where (`plan`), who was erased (`subjects`), the anchors of one file (`send`),
+//! the search for maps that the cluster has lost (`repair`).
 
 pub(crate) mod plan;
+mod repair;
 pub(crate) mod send;
 mod subjects;
 
@@ -25,6 +27,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 
 use self::plan::{Layout, Planned, Target};
+use self::repair::Repair;
 use self::send::Sender;
 use crate::alias::Holders;
 use crate::cluster::{Cluster, failed, patiently};
@@ -68,7 +71,8 @@ pub enum Existing {
     /// It also replaces those that differ, unless they were changed after the restore began.
     Overwrite,
     /// It writes the feature maps again that stored anchors still name, which repairs lost ones. Those
-    /// anchors get new etags, and nothing else changes.
+    /// anchors get new etags, and nothing else changes. Unless ids are selected, it writes exactly the
+    /// maps that the cluster cannot read.
     MapsOnly,
 }
 
@@ -199,7 +203,22 @@ pub async fn restore_with(
     }
     let mut planned = plan::accounts(accounts, backup_time, &cluster, options)?;
     subjects::gather(location, &backup.manifest.header, &cluster, &mut planned, observer).await?;
-    let (layouts, superseded, lost_maps) =
+    let mut sender = Sender {
+        admin,
+        location,
+        backup,
+        options,
+        observer,
+        begun: cluster.time,
+        superseded: BTreeSet::new(),
+        lost_maps: BTreeSet::new(),
+        omissions: Mutex::default(),
+    };
+    if options.existing == Existing::MapsOnly && options.selection.ids.is_empty() {
+        return Ok((Repair(&sender).accounts(&planned).await?, Omissions::default()));
+    }
+    let layouts;
+    (layouts, sender.superseded, sender.lost_maps) =
         check(location, backup, &planned, &options.selection, maps, cluster.time, observer).await?;
     for (one, layout) in planned.iter().zip(&layouts) {
         one.note.iter().for_each(|note| observer(Event::Note(note.clone())));
@@ -215,19 +234,6 @@ pub async fn restore_with(
     let total = layouts.iter().flat_map(|layout| &layout.files).map(|file| file.anchors).sum();
     let what = if options.dry_run { "anchors compared" } else { "anchors restored" };
     observer(Event::Begin { what, total });
-    let (begun, superseded) = (cluster.time, &superseded);
-    let omissions = Mutex::default();
-    let sender = Sender {
-        admin,
-        location,
-        backup,
-        options,
-        observer,
-        begun,
-        superseded,
-        lost_maps,
-        omissions,
-    };
     let files = layouts.iter().enumerate().flat_map(|(at, layout)| {
         let (sender, account) = (&sender, &planned[at]);
         let send = move |file| async move { sender.file(account, file).await.map(|it| (at, it)) };

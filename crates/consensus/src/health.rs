@@ -272,9 +272,11 @@ impl Fitness {
         };
         state.is_clock_off = offset.is_some_and(|offset| bound < offset.unsigned_abs());
         let is_stalled = state.stalled_at.is_some_and(|at| now.saturating_sub(at) < STALL_REST);
+        // The disk's state stays as measured: a full one would build no snapshot to shorten the log.
+        let is_full = state.disk == DiskState::Full || self.log.lacks_space();
         let troubles = [
-            (Trouble::DiskAlmostFull, state.disk == DiskState::AlmostFull),
-            (Trouble::DiskFull, state.disk == DiskState::Full),
+            (Trouble::DiskAlmostFull, state.disk == DiskState::AlmostFull && !is_full),
+            (Trouble::DiskFull, is_full),
             (Trouble::DiskStalled, is_stalled),
             (Trouble::ClockOff, state.is_clock_off),
             (Trouble::LinkSlow, is_recent(state.slow_link_at, now)),

@@ -63,7 +63,7 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Whatever the operating system says; the names' fate is then unknown.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Bytes that can still be allocated under a directory.
+    /// Bytes that can still be allocated under a directory. They are few if few inodes are free.
     ///
     /// # Errors
     /// Whatever the operating system says.

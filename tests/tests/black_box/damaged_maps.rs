@@ -163,3 +163,61 @@ async fn a_lost_map_fails_verification_stops_no_backup_and_is_restored_alone() {
     kept.assert_readable(&client).await;
     shell.json(&online);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restarts a node, exports and restores"]
+async fn lost_maps_cost_an_export_only_themselves_and_are_repaired_without_their_ids() {
+    const CONFLICT: i32 = 5;
+    const DAMAGED: i32 = 7;
+    let mut cluster = one_node().await;
+    let (account, dir) = (cluster.account(2).await.unwrap(), cluster.nodes()[0].data_dir.clone());
+    let client = client(&cluster, &account).await.with_deadline(LIVENESS_MAX);
+    let (shell, files) = (Shell::new(&cluster, &account), tempfile::tempdir().unwrap());
+    let [store, rows, maps] =
+        ["store", "all.ndjson", "maps"].map(|it| files.path().join(it).display().to_string());
+    // More than one batch of the repair in at least one of the two shards.
+    let mut saved = Vec::new();
+    for seed in 0..130 {
+        saved.push(StoredMap::new(&client, seed).await);
+    }
+    shell.json(&["backup", "create", &store]);
+    let unsaved = StoredMap::new(&client, 130).await;
+    purge(&mut cluster).await;
+    restart(&mut cluster, 0).await;
+    saved[0].assert_readable(&client).await;
+    cluster.kill(0).unwrap();
+    let (lost, intact) = saved.split_at(70);
+    flip_a_bit(&unsaved.file(&dir).await);
+    for stored in lost {
+        fs::remove_file(stored.file(&dir).await).unwrap();
+    }
+    cluster.restart(0).unwrap();
+    cluster.wait_ready(&[0]).await.unwrap();
+
+    let export = ["export", &rows, "--feature-maps", &maps];
+    shell.fails(&export, DAMAGED, &format!("{}: its feature map is lost", unsaved.id));
+    let written = fs::read_to_string(&rows).unwrap();
+    assert_eq!((written.lines().count(), written.matches("feature_map").count()), (131, 60));
+    shell.json(&["import", &rows, "--feature-maps", &maps, "--dry-run"]);
+
+    let before = shell.json(&["anchor", "get", &intact[0].id]);
+    let repair = ["backup", "restore", &store, "--account", &account.name, "--maps-only"];
+    shell.fails(&[&repair[..], &["--dry-run"]].concat(), CONFLICT, &unsaved.id);
+    lost[0].assert_lost(&client).await;
+    let output = shell.command(&repair).output().unwrap();
+    assert_eq!(output.status.code(), Some(CONFLICT), "{output:?}");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    let counts = ["overwritten", "unchanged", "kept"].map(|it| report["accounts"][0][it].clone());
+    assert_eq!(counts, [70, 60, 1]);
+    for stored in &saved {
+        stored.assert_readable(&client).await;
+    }
+    assert_eq!(shell.json(&["anchor", "get", &intact[0].id]), before);
+    client.delete_anchor(unsaved.id.as_str()).await.unwrap();
+    assert_eq!(shell.json(&repair)["accounts"][0]["unchanged"], 130);
+    assert_eq!(shell.json(&export)["feature_maps"], 130);
+
+    // A repair brings back no account that was deleted.
+    shell.json(&["account", "delete", &account.name, "--yes"]);
+    shell.fails(&repair, CONFLICT, "without --maps-only");
+}

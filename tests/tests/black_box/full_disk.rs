@@ -379,3 +379,15 @@ async fn a_bound_on_the_directory_refuses_data_and_frees_it_again_when_it_is_rai
     let gone: BTreeSet<_> = before.difference(&kept.ids).cloned().collect();
     kept.check(&cluster, &account, &gone).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs user namespaces"]
+async fn a_disk_without_free_inodes_is_full_until_it_has_some_again() {
+    let disks = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap();
+    let cluster = TestCluster::start_on_small_disks(&disks, SMALL).await.unwrap();
+    wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
+    disks.take_inodes(1).unwrap();
+    wait_for_disks_of(&cluster, 1, admin_v1::DiskState::Full).await;
+    disks.set_inodes(1, 10_000).unwrap();
+    wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
+}

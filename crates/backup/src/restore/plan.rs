@@ -81,6 +81,11 @@ pub(crate) fn accounts(
                 (Target::New, Some(region.clone()), note)
             }
         };
+        if target != Target::InUse && options.existing == Existing::MapsOnly {
+            return Err(conflict(
+                "is not whole in the cluster: restore it without --maps-only".to_owned(),
+            ));
+        }
         if target != Target::InUse && !options.selection.is_everything() {
             return Err(conflict(
                 "is not whole in the cluster: restore it without a filter".to_owned(),

@@ -36,7 +36,7 @@ pub(super) struct Sender<'a> {
     /// When the restore began, by the cluster's clock.
     pub(super) begun: Timestamp,
     /// The ids of anchors whose alias a later anchor of the backup has.
-    pub(super) superseded: &'a BTreeSet<String>,
+    pub(super) superseded: BTreeSet<String>,
     /// The feature maps whose files are missing or damaged.
     pub(super) lost_maps: BTreeSet<Sha256>,
     pub(super) omissions: Mutex<Omissions>,
@@ -136,7 +136,7 @@ impl Sender<'_> {
     }
 
     /// What the cluster holds under the ids of some anchors.
-    async fn stored(
+    pub(super) async fn stored(
         &self,
         account: &Planned,
         anchors: &[v1::Anchor],
@@ -152,7 +152,7 @@ impl Sender<'_> {
         Ok(stored.anchors.into_iter().map(|anchor| (anchor.id.clone(), anchor)).collect())
     }
 
-    async fn write(
+    pub(super) async fn write(
         &self,
         account: &Planned,
         items: Vec<Item>,

@@ -36,7 +36,7 @@ Exit codes:
   4  not found
   5  conflict: it exists already, or has changed since
   6  unavailable: no node responded in time
-  7  damaged: `debug` or `backup` found corrupt data
+  7  damaged: `debug`, `backup` or `export` found corrupt data
  70  `start`: the node stopped itself rather than risk a guarantee; restart it
 `chaos` has codes of its own: `anchorhold chaos --help`";
 

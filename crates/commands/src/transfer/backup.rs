@@ -117,8 +117,8 @@ struct RestoreArgs {
     /// In accounts that exist, also replace anchors that were changed since the backup
     #[arg(long)]
     overwrite: bool,
-    /// Write only the feature maps of the anchors of --id again, to repair maps that the cluster has lost
-    #[arg(long, requires = "id")]
+    /// Write only feature maps again: those that the cluster cannot read, or those of the anchors of --id
+    #[arg(long)]
     #[arg(conflicts_with_all = ["missing_only", "overwrite", "range", "allow_missing_maps"])]
     maps_only: bool,
     /// Only the anchor with this id, or with alias:TEXT in the backup; may be given several times

@@ -14,9 +14,11 @@ use flate2::write::GzEncoder;
 use prost_types::Timestamp;
 use serde::Serialize;
 use tokio::task::JoinSet;
+use tonic::Code;
 
 use crate::anchor::query::{FilterArgs, ReadLevel};
 use crate::context::duration::Moment;
+use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format, tell};
 use crate::context::{ClientArgs, Context};
 use crate::transfer::map_dir::MapDir;
@@ -56,6 +58,15 @@ struct Exported {
     feature_maps: u64,
     /// Anchors whose feature map was not exported.
     feature_maps_left_out: u64,
+    /// Anchors that are written without their feature map, because the cluster has lost it.
+    feature_maps_lost: u64,
+}
+
+/// How many anchors were written.
+struct Written {
+    anchors: u64,
+    with_map: u64,
+    with_lost_map: u64,
 }
 
 /// Feature maps fetched at once.
@@ -102,7 +113,7 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
         }
         None => (Box::new(std::io::stdout()), None),
     };
-    let (anchors, feature_maps) = if path.is_some_and(is_gzip) {
+    let Written { anchors, with_map: feature_maps, with_lost_map } = if path.is_some_and(is_gzip) {
         let mut packed = GzEncoder::new(out, Compression::fast());
         let counts = write(&client, &args, maps.as_ref(), format, &mut packed).await?;
         packed.finish()?;
@@ -121,17 +132,28 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
             tell(&format!("{count} left out: export them, too, by --feature-maps DIR"))
         }
     }
-    let Some(path) = path.filter(|_| is_file && context.output != Format::Table) else {
-        return Ok(());
-    };
-    let exported = Exported {
-        anchors,
-        file: path.display().to_string(),
-        format,
-        feature_maps: if maps.is_some() { feature_maps } else { 0 },
-        feature_maps_left_out: if maps.is_some() { 0 } else { feature_maps },
-    };
-    output::print(context.output, &exported, String::new)
+    if let Some(path) = path.filter(|_| is_file && context.output != Format::Table) {
+        let exported = Exported {
+            anchors,
+            file: path.display().to_string(),
+            format,
+            feature_maps: if maps.is_some() { feature_maps } else { 0 },
+            feature_maps_left_out: if maps.is_some() { 0 } else { feature_maps },
+            feature_maps_lost: with_lost_map,
+        };
+        output::print(context.output, &exported, String::new)?;
+    }
+    if with_lost_map == 0 { Ok(()) } else { Err(maps_lost(with_lost_map).into()) }
+}
+
+fn maps_lost(count: u64) -> Failure {
+    let problem = format!(
+        "the export has every anchor, but lacks {} that the cluster has lost, listed above",
+        counted(count, "feature map")
+    );
+    let next = "upload such a map again or run `anchorhold backup restore LOCATION --account NAME \
+                --maps-only`, and repeat the export";
+    Failure::new(Exit::Damaged, problem, next)
 }
 
 /// Connects to the cluster. With `--changed-since`, as the runbooks have it, also to fenced nodes if no
@@ -151,14 +173,13 @@ async fn connect(context: &Context, args: &ExportArgs) -> anyhow::Result<Client>
     }
 }
 
-/// Writes the anchors. Returns how many there are, and how many of them have a feature map.
 async fn write(
     client: &Client,
     args: &ExportArgs,
     maps: Option<&MapDir>,
     format: FileFormat,
     out: &mut (dyn Write + Send),
-) -> anyhow::Result<(u64, u64)> {
+) -> anyhow::Result<Written> {
     let mut pages = client.list_all(v1::ListAnchorsRequest {
         filter: Some(args.filter.to_wire()),
         read: Some(args.consistency.to_wire()),
@@ -167,21 +188,21 @@ async fn write(
     });
     let mut out = BufWriter::new(out);
     let mut file = Writer::begin(format, &mut out)?;
-    let mut mapped = 0;
+    let (mut with_map, mut with_lost_map) = (0, 0);
     while !pages.is_at_end() {
         let mut page = pages.next_page().await?;
         if let Some(since) = args.changed_since {
             page.retain(|anchor| has_changed_since(anchor, since));
         }
         if let Some(maps) = maps {
-            fetch_maps(client, maps, args.consistency, &mut page).await?;
+            with_lost_map += fetch_maps(client, maps, args.consistency, &mut page).await?;
         }
         for anchor in page {
-            mapped += u64::from(anchor.feature_map.is_some());
+            with_map += u64::from(anchor.feature_map.is_some());
             file.add(&AnchorRecord::from(anchor))?;
         }
     }
-    Ok((file.end()?, mapped))
+    Ok(Written { anchors: file.end()?, with_map, with_lost_map })
 }
 
 fn time(text: &str) -> Result<Timestamp, String> {
@@ -265,34 +286,41 @@ impl Drop for Target {
 }
 
 /// Fetches the feature maps of some anchors that are not there yet. An anchor whose map is another one
-/// by now, or gone, says so afterwards.
+/// by now, or gone or lost, says so afterwards. Names the lost ones, and returns their number.
 async fn fetch_maps(
     client: &Client,
     maps: &MapDir,
     consistency: ReadLevel,
     page: &mut [v1::Anchor],
-) -> anyhow::Result<()> {
+) -> anyhow::Result<u64> {
     let is_missing = |anchor: &v1::Anchor| {
         anchor.feature_map.as_ref().is_some_and(|map| maps.problem(map).is_some())
     };
     let mut missing: Vec<&mut v1::Anchor> =
         page.iter_mut().filter(|anchor| is_missing(anchor)).collect();
+    let mut lost = 0;
     for some in missing.chunks_mut(MAPS_AT_ONCE) {
         let mut open = JoinSet::new();
         for (number, anchor) in some.iter().enumerate() {
             let (client, maps, id) = (client.clone(), maps.clone(), anchor.id.clone());
             let request = v1::GetFeatureMapRequest { id, read: Some(consistency.to_wire()) };
             open.spawn(async move {
-                let map = match client.get_feature_map(request).await {
-                    Ok(reply) => reply.feature_map,
-                    Err(error) if is_gone(error.reason()) => None,
-                    Err(error) => return Err(error.into()),
+                let action = format!("cannot read the feature map of {}", request.id);
+                let (map, is_lost) = match client.get_feature_map(request).await {
+                    Ok(reply) => (reply.feature_map, false),
+                    Err(error) if is_gone(error.reason()) => (None, false),
+                    Err(error) if error.code() == Code::DataLoss => (None, true),
+                    Err(error) => return Err(error).context(action),
                 };
-                anyhow::Ok((number, map.map(|map| maps.write(map)).transpose()?))
+                anyhow::Ok((number, map.map(|map| maps.write(map)).transpose()?, is_lost))
             });
         }
         while let Some(fetched) = open.join_next().await {
-            let (number, map) = fetched??;
+            let (number, map, is_lost) = fetched??;
+            if is_lost {
+                lost += 1;
+                tell(&format!("{}: its feature map is lost", some[number].id));
+            }
             // Only the listed summary has the map's quality.
             let listed = some[number].feature_map.take();
             some[number].feature_map = map.map(|map| {
@@ -302,7 +330,7 @@ async fn fetch_maps(
             });
         }
     }
-    Ok(())
+    Ok(lost)
 }
 
 fn is_gone(reason: Option<Reason>) -> bool {

@@ -1,12 +1,18 @@
-//! The shared log, watched for a disk that does not answer.
+//! The shared log, watched for a disk that does not answer or has no space.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anchorhold_storage::{Completion, LogLayer, LogStore, LogWrite};
+use anchorhold_storage::{Completion, LogError, LogLayer, LogStore, LogWrite};
+use parking_lot::Mutex;
 
 use crate::seams::Clock;
+
+/// The log lacks space once it has refused changes for this long. A shorter wait is for a purge.
+const NO_SPACE_MIN: Duration = Duration::from_secs(1);
+/// It has space again after this long without a refusal. A replica tries several times a second.
+const NO_SPACE_REST: Duration = Duration::from_secs(2);
 
 /// Passes everything on to the log, and knows for how long the log has owed an answer.
 pub(crate) struct WatchedLog {
@@ -21,6 +27,8 @@ struct Debt {
     /// Monotonic time, in microseconds, of the last completion, or of the first change after all
     /// were completed.
     since_micros: AtomicU64,
+    /// Monotonic times of the first and the last in a series of refusals for lack of space.
+    refusals: Mutex<Option<(Duration, Duration)>>,
 }
 
 impl Debt {
@@ -32,13 +40,29 @@ impl Debt {
     fn count_from_now(&self) {
         self.since_micros.fetch_max(self.now_micros(), Ordering::AcqRel);
     }
+
+    fn note_no_space(&self) {
+        let now = self.clock.monotonic();
+        let mut refusals = self.refusals.lock();
+        let series = refusals.filter(|(_, last)| now.saturating_sub(*last) < NO_SPACE_REST);
+        *refusals = Some((series.map_or(now, |(first, _)| first), now));
+    }
 }
 
 impl WatchedLog {
     pub(crate) fn new(log: Arc<dyn LogStore>, clock: Arc<dyn Clock>) -> Self {
-        let debt =
-            Debt { clock, changes: AtomicU64::default(), since_micros: AtomicU64::default() };
-        Self { log, debt: Arc::new(debt) }
+        let (changes, since_micros, refusals) = Default::default();
+        Self { log, debt: Arc::new(Debt { clock, changes, since_micros, refusals }) }
+    }
+
+    /// Whether the log keeps refusing changes for lack of space. The disk may report free bytes all the
+    /// same, as under a quota.
+    pub(crate) fn lacks_space(&self) -> bool {
+        let refusals = *self.debt.refusals.lock();
+        refusals.is_some_and(|(first, last)| {
+            NO_SPACE_MIN <= last.saturating_sub(first)
+                && self.debt.clock.monotonic().saturating_sub(last) < NO_SPACE_REST
+        })
     }
 
     /// How long the log has completed nothing although it owes something; zero if it does not.
@@ -69,6 +93,9 @@ impl LogLayer for WatchedLog {
             Box::new(move |result| {
                 debt.count_from_now();
                 debt.changes.fetch_sub(1, Ordering::AcqRel);
+                if matches!(result, Err(LogError::NoSpace)) {
+                    debt.note_no_space();
+                }
                 done(result);
             }),
         );
@@ -81,7 +108,6 @@ mod tests {
 
     use anchorhold_model::Timestamp;
     use anchorhold_storage::{GroupId, HardState, MemoryLog};
-    use parking_lot::Mutex;
 
     use super::*;
 
@@ -161,6 +187,28 @@ mod tests {
         assert_eq!(silent(), 300);
         slow.owed.lock().remove(0)(Ok(()));
         assert_eq!(silent(), 0);
+    }
+
+    #[test]
+    fn a_log_lacks_space_while_it_keeps_refusing_changes() {
+        let (clock, slow) = (Arc::new(ManualClock::default()), Arc::new(SlowLog::default()));
+        let watched = WatchedLog::new(slow.clone(), clock.clone());
+        // The time, whether the change is refused, and whether the log lacks space then.
+        let course = [
+            (0, true, false),
+            (999, true, false),
+            (1_000, true, true),
+            // A vote still fits where entries do not.
+            (2_999, false, true),
+            (3_000, false, false),
+            (3_000, true, false),
+        ];
+        for (ms, is_refused, lacks_space) in course {
+            clock.0.store(ms, Ordering::Relaxed);
+            watched.submit(change(), Box::new(drop));
+            slow.owed.lock().remove(0)(if is_refused { Err(LogError::NoSpace) } else { Ok(()) });
+            assert_eq!(watched.lacks_space(), lacks_space, "at {ms} ms");
+        }
     }
 
     #[test]

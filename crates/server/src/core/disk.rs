@@ -152,7 +152,7 @@ impl Disk {
                     free,
                     needed = START_BYTES_MIN,
                     dir = %self.dir.display(),
-                    "the disk is full: the start resumes when space is freed"
+                    "the disk is full: the start resumes when space or inodes are freed"
                 );
             }
             looks += 1;
@@ -200,7 +200,7 @@ impl Disk {
                 free_mib,
                 bytes_max,
                 "the disk is full (disk.full_bytes is {} MiB): this node stores no new data; add \
-                 space, or run `anchorhold node release-ballast` and delete anchors",
+                 space or inodes, or run `anchorhold node release-ballast` and delete anchors",
                 full_bytes >> 20
             ),
         }

@@ -11,6 +11,12 @@ use rustix::io::Errno;
 
 use super::{File, FileLock, FileSystem};
 
+/// So few free inodes count as none.
+const INODES_RESERVED: u64 = 16;
+/// Each further inode counts as so many bytes. A disk that runs out of inodes is then almost full first,
+/// and can still write the snapshots that let the files of deleted maps go.
+const BYTES_PER_INODE: u64 = 16 << 20;
+
 /// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFs;
@@ -103,7 +109,8 @@ impl FileSystem for RealFs {
 
     fn space(&self, dir: &Path) -> io::Result<u64> {
         let found = rustix::fs::statvfs(dir)?;
-        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+        let bytes = found.f_bavail.saturating_mul(found.f_frsize);
+        Ok(usable_bytes(bytes, found.f_files, found.f_favail))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -162,6 +169,15 @@ impl File for RealFile {
     }
 }
 
+/// The free bytes, as far as there are inodes for their files. Some file systems, such as btrfs, report no
+/// inodes at all.
+fn usable_bytes(free_bytes: u64, inodes: u64, free_inodes: u64) -> u64 {
+    if inodes == 0 {
+        return free_bytes;
+    }
+    free_bytes.min(free_inodes.saturating_sub(INODES_RESERVED).saturating_mul(BYTES_PER_INODE))
+}
+
 fn fill(file: &fs::File, length: u64) -> io::Result<()> {
     const STEP: usize = 64 * 1024;
     let zeros = [0; STEP];
@@ -184,6 +200,22 @@ mod tests {
         for length in [0, 1, 5_000] {
             let file = RealFs.create(&dir.path().join(length.to_string()), length).unwrap();
             assert_eq!(file.length().unwrap(), length);
+        }
+    }
+
+    #[test]
+    fn a_disk_with_hardly_any_free_inodes_has_no_space_unless_it_counts_none() {
+        let free = 3 << 30;
+        let cases = [
+            (1_000_000, 900_000, free),
+            (1_000_000, u64::MAX, free),
+            (1_000_000, INODES_RESERVED + 1, BYTES_PER_INODE),
+            (1_000_000, INODES_RESERVED, 0),
+            (100, 0, 0),
+            (0, 0, free),
+        ];
+        for (inodes, free_inodes, usable) in cases {
+            assert_eq!(usable_bytes(free, inodes, free_inodes), usable, "{free_inodes}/{inodes}");
         }
     }
 

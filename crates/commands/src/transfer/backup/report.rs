@@ -271,7 +271,8 @@ pub(super) fn check_maps_repaired(Restored { accounts }: &Restored) -> anyhow::R
     }
     let problem =
         format!("this point lacks the current feature map of {}", counted(kept, "anchor"));
-    let next = "--overwrite in place of --maps-only restores an anchor as the backup has it";
+    let next = "upload such a map again, or restore its anchor as the backup has it, with --overwrite \
+                --id ID in place of --maps-only";
     Err(Failure::new(Exit::Conflict, problem, next).into())
 }
 

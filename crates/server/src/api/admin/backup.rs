@@ -7,15 +7,16 @@ mod changes;
 mod restore;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anchorhold_consensus::FORMAT_4;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{AccountNumber, KeyRange};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::backup_service_server::BackupService;
-use anchorhold_proto::convert::{anchor_id_from_wire, range_from_wire};
+use anchorhold_proto::convert::{ReadLevel, ReadSpec, anchor_id_from_wire, range_from_wire};
 use anchorhold_proto::limits::BACKUP_FORMAT_2;
-use anchorhold_proto::{Failure, FieldError, Reason, v1};
+use anchorhold_proto::{Failure, FieldError, Reason, SessionToken, v1};
 use prost::Message as _;
 
 use super::catalog::no_account;
@@ -26,6 +27,9 @@ use crate::coordinator::backup;
 use crate::core::regions::check_residency;
 use crate::protocol::ViewRequest;
 use crate::shard::view::Cursor;
+
+/// How long the read of a damaged feature map waits for its repair.
+const REPAIR_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The service.
 #[derive(Clone)]
@@ -122,8 +126,21 @@ async fn read_map(
     let Cursor { node, view, .. } = cursor_from_wire(&request.cursor)?;
     let id = anchor_id_from_wire(&request.id).map_err(|error| error.within("id"))?;
     catalog_serving(&call, id.account()).await?;
-    let response: wire::ReadShardFeatureMapResponse =
-        backup::ask(&call.core, node, ViewRequest::FeatureMap { view, id }, &call.deadline).await?;
+    let ask =
+        || backup::ask(&call.core, node, ViewRequest::FeatureMap { view, id }, &call.deadline);
+    let response: wire::ReadShardFeatureMapResponse = match ask().await {
+        Err(failure) if failure.reason == Reason::ShardUnavailable => {
+            // An ordinary read fetches the map at once, or finds it lost. The background repair would
+            // first go through all other damaged maps.
+            let read =
+                ReadSpec { level: ReadLevel::Linearizable, session: SessionToken::default() };
+            let repair = call.core.feature_map(id, &read, &call.deadline);
+            let wait = REPAIR_WAIT_MAX.min(call.deadline.remaining() / 2);
+            drop(tokio::time::timeout(wait, repair).await);
+            ask().await?
+        }
+        answer => answer?,
+    };
     if response.content.is_empty() {
         let message = "the view has no feature map of this anchor";
         return Err(Failure::new(Reason::FeatureMapNotFound, message));
