@@ -64,11 +64,11 @@ pub enum Trouble {
     DiskStalled,
     /// Its clock is too far off those of the others.
     ClockOff,
-    /// Its round trips to most nodes of its region are slow. Only in a finalized cluster.
+    /// Its round trips to most nodes of its region are slow.
     LinkSlow,
-    /// Its timers fire far later than those of most nodes. From format 7 on.
+    /// Its timers fire far later than those of most nodes.
     CpuStarved,
-    /// One of its leaders made no progress, and was replaced. From format 7 on.
+    /// One of its leaders made no progress, and was replaced.
     Stuck,
 }
 

@@ -35,7 +35,8 @@ fn recorded_peer_messages_keep_their_bytes() {
         include_str!("../../../tests/releases/30087d7/consensus.tsv"),
         include_str!("../../../tests/releases/187d487/consensus.tsv"),
         include_str!("../../../tests/releases/faa8318/consensus.tsv"),
-        include_str!("../../../tests/releases/0eb199f/consensus.tsv")
+        include_str!("../../../tests/releases/0eb199f/consensus.tsv"),
+        include_str!("../../../tests/releases/eb5b640/consensus.tsv")
     ));
     call::<CatalogCommand>(&mut all);
     call::<health_check::VitalsCall>(&mut all);

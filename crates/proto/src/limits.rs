@@ -64,8 +64,6 @@ pub const LOCALIZE_IDS_MAX: usize = 64;
 pub const LOCALIZE_SKIP_IDS_MAX: usize = 256;
 /// Anchors around a position whose maps one request searches, at most.
 pub const LOCALIZE_CANDIDATES_MAX: usize = 1_024;
-/// Bytes of the maps that one request searches until the upgrade from 0.2.0 is finalized, at most.
-pub const LOCALIZE_MAP_BYTES_MAX: usize = LOCALIZE_IDS_MAX * FEATURE_MAP_BYTES_MAX;
 /// How far a camera may be from an anchor whose map it sees if the client does not say, in meters.
 pub const LOCALIZE_RANGE_M_DEFAULT: f64 = 100.0;
 /// How much of an anchor's accuracy widens that range, at most, in meters.
@@ -124,6 +122,8 @@ pub const FEATURE_FORMAT_5: &str = "format-5";
 pub const FEATURE_FORMAT_6: &str = "format-6";
 /// The same for data format 7.
 pub const FEATURE_FORMAT_7: &str = "format-7";
+/// The same for data format 8.
+pub const FEATURE_FORMAT_8: &str = "format-8";
 /// Bytes of the evidence in a request or response of Localize, at most.
 pub const LOCALIZE_EVIDENCE_BYTES_MAX: usize = 8_192;
 /// The first backup format that may hold audiences and links.

@@ -51,7 +51,7 @@ pub(crate) struct SearchOptions {
     /// This is the second search, which takes more time to rank and try the maps.
     #[prost(bool, tag = "1000")]
     pub(crate) is_thorough: bool,
-    /// The shard's share of the frame's candidates, and so of its budget. 0 means all. Needs format 5.
+    /// The shard's share of the frame's candidates, and so of its budget. 0 means all.
     #[prost(double, tag = "1001")]
     pub(crate) share: f64,
     /// The frame's time, and the evidence of the shard's candidates. Both need format 6.

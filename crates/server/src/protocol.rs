@@ -79,37 +79,37 @@ pub enum NodeRequest {
     Changes(changes::ChangesCall),
     /// Read a point-in-time view of a shard.
     View(ViewRequest),
-    /// The node's `[placement]` settings. Needs format 3.
+    /// The node's `[placement]` settings.
     PlacementSettings,
     /// Open a view of the changes after a position, and read its first page. Needs format 3.
     ViewChanges(backup::ViewChanges),
     /// How far the node's replicas of these shards have come. Needs format 3.
     ReplicaPositions(Vec<ShardId>),
-    /// Say which nodes you cannot reach, and which certificates you use. Needs format 4.
+    /// Say which nodes you cannot reach, and which certificates you use.
     Links,
-    /// The node's recent calls. Needs format 4.
+    /// The node's recent calls.
     CallStats {
         /// Whether the subjects of tokens are listed too.
         has_subjects: bool,
     },
-    /// Write to your disk, and say whether it has stalled. Needs format 5.
+    /// Write to your disk, and say whether it has stalled.
     ProbeDisk,
-    /// Pass a request on to a node that the sender does not reach. Needs format 5.
+    /// Pass a request on to a node that the sender does not reach.
     Relay {
         /// That node.
         to: NodeId,
         /// The request.
         call: Box<ShardCall>,
     },
-    /// The anchors of each of the node's replicas that owns some of these keys. Needs format 5.
+    /// The anchors of each of the node's replicas that owns some of these keys.
     AnchorCounts(KeyRange),
-    /// Get a read index of the catalog for a sender that does not reach its leader. Needs format 6.
+    /// Get a read index of the catalog for a sender that does not reach its leader.
     CatalogReadIndex,
-    /// Say what keeps your entries from your peers. Needs format 7.
+    /// Say what keeps your entries from your peers.
     Delivery,
-    /// Check whether your catalog is stale: it lacks a committed entry. Needs format 7.
+    /// Check whether your catalog is stale: it lacks a committed entry.
     CheckCatalog,
-    /// The last key set of the OIDC issuer with this URL and audience. Needs format 7.
+    /// The last key set of the OIDC issuer with this URL and audience.
     IssuerKeys(String, String),
 }
 
@@ -354,7 +354,7 @@ pub enum ShardRequest {
         /// How to read.
         read: Read,
     },
-    /// As `Radio`, but creators take turns, after these in their order. Needs format 5.
+    /// As `Radio`, but creators take turns, after these in their order.
     Linked(radio::RadioQuery, Vec<String>),
 }
 
@@ -685,27 +685,6 @@ impl ShardRequest {
             Self::Nearest(query) => Some(&query.read),
             Self::Radio(query) | Self::Linked(query, _) => Some(&query.read),
             Self::Localize(query) => Some(&query.read),
-        }
-    }
-
-    /// Which anchors count, if it says so.
-    pub(crate) fn filter_mut(&mut self) -> Option<&mut FilterSpec> {
-        match self {
-            Self::List(ListQuery { filter, .. })
-            | Self::Nearest(NearestQuery { filter, .. })
-            | Self::Radio(radio::RadioQuery { filter, .. })
-            | Self::Linked(radio::RadioQuery { filter, .. }, _)
-            | Self::Localize(LocalizeQuery { filter, .. }) => Some(filter),
-            Self::Write { .. }
-            | Self::Tick { .. }
-            | Self::Split { .. }
-            | Self::Merge(_)
-            | Self::Get { .. }
-            | Self::GetFeatureMap { .. }
-            | Self::GetClaims { .. }
-            | Self::CreatorUsage { .. }
-            | Self::CreatorRows { .. }
-            | Self::Usage { .. } => None,
         }
     }
 

@@ -19,7 +19,8 @@ use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use serde_json::Value;
 
 /// The recorded releases, newest first.
-const COMMITS: [&str; 6] = ["0eb199f", "faa8318", "187d487", "30087d7", "5c42b09", "c85054f"];
+const COMMITS: [&str; 7] =
+    ["eb5b640", "0eb199f", "faa8318", "187d487", "30087d7", "5c42b09", "c85054f"];
 
 fn release(commit: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("releases").join(commit)
@@ -270,11 +271,13 @@ async fn check_data(directory: &Path) {
     if 5 <= recorded {
         check_erasure(&cluster, directory);
     }
-    assert!(nodes.iter().all(|node| !directory.join(&node.name).join("maps").exists()));
+    for node in &nodes {
+        assert_eq!(directory.join(&node.name).join("maps").exists(), 7 <= recorded);
+    }
     run(&["cluster", "finalize"]).unwrap();
     check_conversion(&cluster, directory).await;
     for node in &nodes {
-        assert_eq!(stamp(directory, &node.name), 7, "{}", node.name);
+        assert_eq!(stamp(directory, &node.name), 8, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
         assert!(!log.contains("damaged"), "{log}");
     }
@@ -307,10 +310,22 @@ fn every_recorded_release_is_listed() {
 }
 
 #[test]
-fn the_last_recording_is_small_and_has_large_values_in_its_state_and_snapshots() {
+fn the_last_recording_is_small_and_has_its_large_maps_in_the_map_stores() {
     let last = release(COMMITS[0]);
     assert!(files(&last).values().map(Vec::len).sum::<usize>() < 1_000_000);
     let directory = unpack(&last);
+    let mut large = files(&directory.path().join("maps"));
+    large.retain(|_, map| 16_384 < map.len());
+    assert!(!large.is_empty());
+    for node in ["a1", "b1"] {
+        let stored = Vec::from_iter(files(&directory.path().join(node).join("maps")).into_values());
+        assert!(large.values().all(|map| stored.contains(map)), "{node}");
+    }
+}
+
+#[test]
+fn the_recording_of_release_0_5_has_large_values_in_its_state_and_snapshots() {
+    let directory = unpack(&release("0eb199f"));
     let maps = files(&directory.path().join("maps"));
     let largest = maps.values().max_by_key(|map| map.len()).unwrap();
     // A snapshot may divide a value among its blocks.
@@ -377,9 +392,9 @@ async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) 
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
-async fn the_continuous_backups_of_releases_0_4_and_0_5_restore_with_their_blocks_and_erasures() {
+async fn the_continuous_backups_of_releases_0_4_to_0_6_restore_with_their_blocks_and_erasures() {
     let _permit = reserve_nodes(3).await;
-    for commit in ["faa8318", "0eb199f"] {
+    for commit in ["faa8318", "0eb199f", "eb5b640"] {
         let (cluster, directory) = restore_backup_of(commit).await;
         check_format_4(&cluster, directory.path());
         check_block(&cluster, directory.path());

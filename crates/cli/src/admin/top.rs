@@ -58,8 +58,7 @@ pub(crate) async fn run(args: TopArgs) -> anyhow::Result<()> {
         let view = nodes.ask().await?;
         output::print(format, &view, || view.text(args.rows))?;
         if view.is_unanswered() {
-            let next = "until an upgrade is finalized, each node is asked only at the client address \
-                        that `anchorhold node list` shows";
+            let next = "check the nodes with `anchorhold cluster status`";
             return Err(Failure::new(Exit::Unavailable, "no node has answered", next).into());
         }
         return Ok(());

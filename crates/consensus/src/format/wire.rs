@@ -41,7 +41,6 @@ pub(crate) enum MessageKind {
     Refused,
     /// Asks whether the node is alive; belongs to no group.
     Probe,
-    /// From format 6 on.
     ConfirmTerm,
 }
 
@@ -247,7 +246,7 @@ pub(crate) fn log_entry(entry: &Entry) -> LogEntry {
     }
 }
 
-/// From format 7 on, this bit marks the number of a session that sends entries on the control stream. A
+/// This bit marks the number of a session that sends entries on the control stream. A
 /// heartbeat of its group does not replace it there.
 pub(crate) const URGENT_SESSION: u64 = 1 << 63;
 

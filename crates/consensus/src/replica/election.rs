@@ -17,7 +17,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Replica;
-use crate::format::protocol::FORMAT_7;
 use crate::format::types::LogId;
 use crate::format::wire::to_wire_log_id;
 use crate::health::leadership::{
@@ -188,7 +187,7 @@ impl Replica {
         // Only the election of another leader shows that the fault may be this node's.
         if view.leader == Leader::Own {
             state.was_stuck = resignation(&view) == Some(Resignation::Stuck);
-        } else if std::mem::take(&mut state.was_stuck) && FORMAT_7 <= self.peers.stamp.version() {
+        } else if std::mem::take(&mut state.was_stuck) {
             self.fitness.note_stuck();
         }
         if action != Action::Stay {

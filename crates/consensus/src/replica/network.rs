@@ -27,7 +27,6 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-use crate::format::protocol::FORMAT_7;
 use crate::format::types::{
     AppendRequest, AppendResult, LogId, PeerNode, Snapshot, TypeConfig, Vote, VoteRequest,
     VoteResponse, log_id,
@@ -277,9 +276,7 @@ impl ReplicaClient {
     /// Numbers a new pipeline of appends. The catalog's entries go with the heartbeats, so that no
     /// revocation waits behind queued maps.
     fn new_session(&self) -> u64 {
-        let is_urgent = !self.heartbeat
-            && ShardId(self.group.shard) == ShardId::CATALOG
-            && FORMAT_7 <= self.peers.stamp.version();
+        let is_urgent = !self.heartbeat && ShardId(self.group.shard) == ShardId::CATALOG;
         self.sessions.fetch_add(1, Ordering::Relaxed) | if is_urgent { URGENT_SESSION } else { 0 }
     }
 

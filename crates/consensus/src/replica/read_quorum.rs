@@ -22,7 +22,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::Replica;
 use super::read_index::RoundResult;
-use crate::format::protocol::FORMAT_6;
 use crate::format::types::Membership;
 use crate::format::wire::{self, ConfirmTermMessage, MessageKind, WireLogId, to_wire_log_id};
 use crate::health::liveness::TICK;
@@ -82,9 +81,6 @@ pub(super) struct ReadQuorum<'a> {
 impl<'a> ReadQuorum<'a> {
     /// Sends the requests. `None` if the read needs a round of heartbeats.
     pub(super) fn ask(replica: &'a Replica) -> Option<Self> {
-        if replica.peers.stamp.version() < FORMAT_6 {
-            return None;
-        }
         let own = own_state(replica).ok()?;
         let (leader, stored) = {
             let metrics = replica.raft.metrics();

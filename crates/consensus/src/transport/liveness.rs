@@ -205,7 +205,7 @@ impl Peer {
 }
 
 impl Peers {
-    /// Whether the format allows padded probes and receipts.
+    /// Whether padded probes and receipts are in use. Release 0.6.0 sends no receipt before format 7.
     pub(crate) fn has_receipts(&self) -> bool {
         FORMAT_7 <= self.stamp.version()
     }

@@ -1,11 +1,12 @@
 //! The format stamp of this node: the oldest protocol version that it still offers.
 //!
-//! A node stores and sends nothing newer than its stamp, so the previous release can run beside it
-//! and open its data. Finalizing raises the stamp of one node. It spreads in the handshakes: a node
+//! A node stores nothing newer than its stamp, and until it is finalized sends only what the previous
+//! release reads. So that release can run beside it and open its data.
+//! Finalizing raises the stamp of one node. It spreads in the handshakes: a node
 //! whose peer offers only newer versions raises its own stamp before it reads the peer's message.
 //!
-//! Invariants: the stamp never falls, and takes effect only once it is durable. No node receives a
-//! format before its stamp allows it: a link carries nothing that was queued after the stamp changed.
+//! Invariants: the stamp never falls, and takes effect only once it is durable. No node receives
+//! data before its stamp allows its format: a link carries nothing that was queued after the stamp changed.
 //!
 //! Not here: deciding to finalize (`host::finalize`), the file (`server`).
 

@@ -3,7 +3,7 @@
 //! A node *watches* the other voters of the groups in which it votes, and the nodes that a call waits
 //! for. Every response is a sign of life, so a watched node gets a probe only after a tick
 //! without one, and every 250 ms to measure the round trip. At most one probe to a peer is in flight.
-//! From format 3 on the round trips to all nodes of the region are measured too. The data stream of
+//! The round trips to all nodes of the region are measured too. The data stream of
 //! every peer is probed once a second (`streams`).
 //!
 //! Invariant: no read and no acknowledgement depends on a probe.
@@ -22,7 +22,7 @@ use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 
 use self::streams::StreamProbes;
-use crate::format::{protocol, wire};
+use crate::format::wire;
 use crate::health::liveness::{Delays, Detector, LAG_CAP, Observation, TICK, TIMER_SLACK, slack};
 use crate::health::slow_link::RegionLinks;
 use crate::health::starvation::{Starvation, usual_lag};
@@ -91,11 +91,9 @@ pub(crate) async fn keep(registry: Arc<Registry>) {
             round_at = now + ROUND;
             targets.retain(|node, _| peers.contains_key(node));
             judge_link(&registry, &mut targets, mean_lag);
-            if protocol::FORMAT_7 <= registry.peers().stamp.version() {
-                let usual = judge_starvation(&mut targets, now, timer_lag);
-                if starvation.observe(now, mean_lag, usual) {
-                    registry.fitness().note_starved();
-                }
+            let usual = judge_starvation(&mut targets, now, timer_lag);
+            if starvation.observe(now, mean_lag, usual) {
+                registry.fitness().note_starved();
             }
         }
         let mut lag_max = timer_lag;
@@ -121,11 +119,9 @@ fn note_lag(lags: &mut Window, now: Duration, elapsed: Duration) -> Duration {
 /// Chooses the peers to measure, and reports this node's delays and whether its link is slow.
 fn judge_link(registry: &Registry, targets: &mut BTreeMap<NodeId, Target>, timer_lag: Duration) {
     let threshold = Duration::from_millis(registry.parts().config.slow_link_ms);
-    // Format 2 has no such trouble.
-    let is_on = !threshold.is_zero() && protocol::FORMAT_3 <= registry.peers().stamp.version();
     let catalog = registry.catalog().borrow().clone();
     let region = |node: &NodeId| catalog.nodes.get(node).map(|record| &record.region);
-    let own = region(&registry.identity().node_id).filter(|_| is_on);
+    let own = region(&registry.identity().node_id).filter(|_| !threshold.is_zero());
     for (node, target) in targets.iter_mut() {
         target.is_measured = own.is_some() && region(node) == own;
     }

@@ -134,18 +134,13 @@ async fn a_forwarded_call_ends_when_its_node_is_silent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits out the failure detector"]
-async fn a_node_with_a_slow_link_gives_up_its_leaders_once_the_cluster_is_finalized() {
+async fn a_node_with_a_slow_link_gives_up_its_leaders_even_with_an_old_data_format() {
     // Heartbeats do not time out on the slow link, so only its health can cost the node its lead.
     let config = ConsensusConfig { heartbeat_ms: 1_000, ..no_elections() };
     let cluster = TestCluster::start_unfinalized(3, config).await;
     let (shard, leader) = led_shard(&cluster).await;
     let troubles = |node: usize| cluster.nodes[node].host().fitness_report().troubles;
     cluster.wires.slow_down(&cluster.nodes[leader].address, Duration::from_millis(150));
-    // Longer than the window of the measurement.
-    tokio::time::sleep(Duration::from_secs(7)).await;
-    assert_eq!(troubles(leader), []);
-
-    cluster.nodes[leader].host().protocol().finalize().await.unwrap();
     cluster.led_by_another(shard, leader).await;
     let all = [0, 1, 2].map(|next| troubles((leader + next) % 3));
     assert_eq!(all, [vec![Trouble::LinkSlow], Vec::new(), Vec::new()]);

@@ -83,15 +83,9 @@ impl Setup {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_takes_one_request_once_the_cluster_is_finalized() {
+async fn a_read_takes_one_request_even_with_an_old_data_format() {
     let setup = Setup::start(3, FORMAT_5).await;
     setup.write_and_read(1).await;
-    let sent = setup.read(1).await;
-    assert!(sent.contains_key(&READ_INDEX) && sent.contains_key(&APPEND), "{sent:?}");
-    for node in &setup.cluster.nodes {
-        assert_eq!(node.disk.hooks.requests().get(&CONFIRM_TERM), None);
-    }
-    setup.cluster.finalize().await;
     for leader in [1, 0] {
         let node = setup.cluster.nodes[leader].identity.node_id;
         change(&setup.cluster, setup.shard, &MemberChange::TransferLeader { node }).await;
@@ -173,7 +167,9 @@ async fn a_reader_with_an_outdated_membership_gets_no_read_index() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fenced_voter_confirms_no_term_and_is_asked_last() {
-    let mut setup = Setup::start(3, NEWEST_FORMAT).await;
+    let mut setup = Setup::start(4, NEWEST_FORMAT).await;
+    let (node, replica_id) = (setup.cluster.nodes[3].identity.node_id, ReplicaId(1 << 48 | 16));
+    change(&setup.cluster, setup.shard, &MemberChange::AddLearner { node, replica_id }).await;
     setup.write_and_read(1).await;
     // The fenced voter is the nearest. It cannot dial the leader to have its fence lifted.
     setup.cluster.wires.slow_down(setup.address(2), Duration::from_millis(10));
@@ -196,6 +192,10 @@ async fn a_fenced_voter_confirms_no_term_and_is_asked_last() {
         let sent = setup.read(0).await;
         assert!(sent.contains_key(&APPEND), "confirmed without heartbeats: {sent:?}");
     }
+    // A replica that does not lead asks the leader for that round.
+    let sent = setup.read(3).await;
+    assert!(sent.contains_key(&READ_INDEX) && sent.contains_key(&APPEND), "{sent:?}");
+    assert!(setup.replica(3).await.anchor(id).unwrap().is_some());
     assert!(fenced.fence().is_some());
 }
 

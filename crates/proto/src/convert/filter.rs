@@ -83,12 +83,6 @@ impl FilterSpec {
         self.viewer.as_ref().is_none_or(|viewer| viewer.sees(anchor))
     }
 
-    /// Makes it what a node of release 0.2.0 can decode: its viewer becomes nobody. No anchor is restricted
-    /// before format 4, and one that is restricted a moment later stays hidden.
-    pub fn lower_to_format_3(&mut self) {
-        self.viewer = Some(Arc::default());
-    }
-
     /// Whether it lets an anchor pass.
     pub fn passes(&self, anchor: &Anchor) -> bool {
         let format = anchor.feature_map.as_ref().map(|map| &map.format);

@@ -9,15 +9,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anchorhold_consensus::{FORMAT_4, FORMAT_5};
 use anchorhold_device::evidence::Evidence;
 use anchorhold_device::search::{blame_blank_image, general_miss, miss};
 use anchorhold_localization::FrameFault;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId};
 use anchorhold_proto::convert::{FilterSpec, NearSpec, Prior, ReadSpec};
-use anchorhold_proto::limits::{
-    LANDMARK_MAP_FORMAT, LOCALIZE_CANDIDATES_MAX, LOCALIZE_MAP_BYTES_MAX,
-};
+use anchorhold_proto::limits::{LANDMARK_MAP_FORMAT, LOCALIZE_CANDIDATES_MAX};
 use anchorhold_proto::{Failure, Reason, v1};
 use prost::Message as _;
 
@@ -78,13 +75,8 @@ impl Gathered {
         unanswered: Vec<Unanswered>,
     ) -> Vec<AnchorId> {
         let anchors = Vec::from_iter(anchors.filter(|anchor| !call.skipped.contains(&anchor.id)));
-        // A node of 0.2.0 holds the maps of all its candidates in memory.
-        let (is_unbounded, mut bytes) = (call.core.host.protocol().has_format(FORMAT_4), 0);
-        let affordable = anchors.iter().take(LOCALIZE_CANDIDATES_MAX).take_while(|anchor| {
-            bytes += anchor.feature_map.as_ref().map_or(0, |map| map.bytes as usize);
-            is_unbounded || bytes <= LOCALIZE_MAP_BYTES_MAX
-        });
-        let selected: Vec<AnchorId> = affordable.map(|anchor| anchor.id).collect();
+        let selected: Vec<AnchorId> =
+            anchors.iter().take(LOCALIZE_CANDIDATES_MAX).map(|anchor| anchor.id).collect();
         self.response.truncated = selected.len() < anchors.len();
         self.contributions = contributions;
         self.failures.extend(unanswered.into_iter().map(|shard| shard.failure));
@@ -263,9 +255,8 @@ impl Localization<'_> {
         gathered: &mut Gathered,
     ) {
         let router = Router { core: self.core, read: self.read, deadline: self.deadline };
-        let shares_budget = self.core.host.protocol().has_format(FORMAT_5);
         let query = |ids: Vec<AnchorId>, read| {
-            let is_part = shares_budget && ids.len() < all.len();
+            let is_part = ids.len() < all.len();
             let share = if is_part { ids.len() as f64 / all.len() as f64 } else { 0.0 };
             let time_s = self.evidence.map(Evidence::time_s);
             let evidence = self.evidence.map(|it| it.part_for(&ids)).unwrap_or_default();

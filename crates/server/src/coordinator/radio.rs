@@ -48,7 +48,7 @@ impl RadioSearch<'_> {
         self.run_within(self.ranges(), None, core, deadline).await
     }
 
-    /// Searches only these keys, which must not overlap. `first` is as in [`keep_best`], and needs format 5.
+    /// Searches only these keys, which must not overlap. `first` is as in [`keep_best`].
     pub(crate) async fn run_within(
         &self,
         mut open: Vec<KeyRange>,

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_6, NodeLiveness, ReadError, ReadLevel};
+use anchorhold_consensus::{NodeLiveness, ReadError, ReadLevel};
 use anchorhold_model::{NodeId, ShardId};
 use anchorhold_proto::{Failure, Reason};
 use futures::StreamExt as _;
@@ -133,7 +133,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         let serves = core.is_catalog_confirmed()
             || core.state.is_full()
             || quorum_seen_at + GRACE + liveness.starvation_delay() < now
-            || state == State::Current && (!may_ask(&core) || lacks_voters(&core));
+            || state == State::Current && (core.host.is_fenced() || lacks_voters(&core));
         lag.serves_unconfirmed.store(serves, Ordering::Relaxed);
         let is_stale = matches!(state, State::Stale { .. }) || !has_leader && is_blocked(&core);
         match (lag.is_stale.swap(is_stale, Ordering::Relaxed), is_stale) {
@@ -157,10 +157,6 @@ fn is_blocked(core: &Core) -> bool {
         && !peers().any(|node| core.host.is_heard(node))
 }
 
-fn may_ask(core: &Core) -> bool {
-    !core.host.is_fenced() && core.host.protocol().has_format(FORMAT_6)
-}
-
 /// Whether too many of the catalog's voters are lost to this node for a quorum.
 fn lacks_voters(core: &Core) -> bool {
     let is_lost = |node| node != core.place.node && NodeLiveness(&core.host).is_lost(node);
@@ -171,7 +167,7 @@ fn lacks_voters(core: &Core) -> bool {
 
 /// The first read index that any node gets, this one included.
 async fn ask_for_read_index(core: &Core) -> Option<u64> {
-    if !may_ask(core) {
+    if core.host.is_fenced() {
         return None;
     }
     let ask = |node: NodeId| async move {

@@ -43,9 +43,6 @@ pub(super) fn open(core: &Arc<Core>, data_dir: &Arc<DataDir>) {
 
 async fn ask_peers(core: Weak<Core>, request: NodeRequest) -> Vec<String> {
     let Some(core) = core.upgrade() else { return Vec::new() };
-    if !core.host.protocol().has_format(FORMAT_7) {
-        return Vec::new();
-    }
     let (catalog, mut asked) = (core.catalog(), Vec::new());
     for node in catalog.nodes.values() {
         if node.state != NodeState::Removed && node.node_id != core.place.node {

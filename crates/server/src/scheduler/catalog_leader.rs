@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, FORMAT_7, NodeLiveness, node_of_catalog_replica};
+use anchorhold_consensus::{NodeLiveness, node_of_catalog_replica};
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use futures::future::join_all;
@@ -48,7 +48,7 @@ pub(crate) async fn run(core: Arc<Core>) {
 
 /// Tells the nodes that still lack the entry `committed`. Returns the index for the next check.
 async fn notify_lagging(core: &Core, committed: Option<u64>) -> Option<u64> {
-    if !core.host.catalog_replica().is_leader() || !core.host.protocol().has_format(FORMAT_7) {
+    if !core.host.catalog_replica().is_leader() {
         return None;
     }
     let status = core.host.catalog_replica().status();
@@ -66,7 +66,7 @@ async fn notify_lagging(core: &Core, committed: Option<u64>) -> Option<u64> {
 }
 
 async fn better_voters(core: &Core) -> Vec<NodeId> {
-    if !core.host.catalog_replica().is_leader() || !core.host.protocol().has_format(FORMAT_4) {
+    if !core.host.catalog_replica().is_leader() {
         return Vec::new();
     }
     let silent = &silent_nodes(core);

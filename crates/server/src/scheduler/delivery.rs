@@ -1,14 +1,13 @@
 //! Asks each node what keeps its entries from its peers, and puts the causes into words.
 //!
 //! The request is apart from that for the links, whose certificates may not fit into one packet.
-//! Before format 7 nobody is asked.
 //!
 //! Not here: links that carry nothing (`links`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_7, NodeLiveness};
+use anchorhold_consensus::NodeLiveness;
 use anchorhold_model::{NodeId, ReplicaId, ShardId};
 use futures::future::join_all;
 
@@ -37,9 +36,6 @@ pub(crate) struct Delivery {
 pub(crate) async fn collect(core: &Core) -> Delivery {
     let mut delivery = Delivery::default();
     delivery.add(core.place.node, report(core));
-    if !core.host.protocol().has_format(FORMAT_7) {
-        return delivery;
-    }
     let ask = |node: NodeId| async move {
         (node, core.ask_node(node, &NodeRequest::Delivery, REPORT_TIMEOUT).await)
     };

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_5, Trouble};
+use anchorhold_consensus::Trouble;
 use anchorhold_model::NodeId;
 use futures::future::{join, join_all};
 
@@ -20,9 +20,6 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A survey with links, in which the nodes that failed the probe have a stalled disk.
 pub(crate) async fn survey(core: &Core) -> Survey {
-    if !core.host.protocol().has_format(FORMAT_5) {
-        return links::survey(core).await;
-    }
     let probe = |node: NodeId| async move {
         if node == core.place.node {
             return Some((node, is_stalled(core).await));

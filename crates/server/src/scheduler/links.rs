@@ -1,14 +1,14 @@
 //! Finds the links between nodes that are cut, or that TLS would refuse at their next connection.
 //!
 //! The node that surveys the cluster may reach two nodes that do not reach each other, so each node is
-//! asked about its own links. Before format 4 nobody is asked, and all links count as working.
+//! asked about its own links.
 //!
 //! Not here: what a cut link does to a quorum (`cluster_status`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, NodeLiveness};
+use anchorhold_consensus::NodeLiveness;
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use anchorhold_placement::words;
@@ -46,9 +46,6 @@ pub(crate) struct Links {
 
 /// A survey of the cluster with its links.
 pub(crate) async fn survey(core: &Core) -> Survey {
-    if !core.host.protocol().has_format(FORMAT_4) {
-        return core.survey().await;
-    }
     let ask = |node: NodeId| async move {
         match core.ask_node(node, &NodeRequest::Links, REPORT_TIMEOUT).await {
             Ok(NodeReply::Links(report)) => Some((node, report)),

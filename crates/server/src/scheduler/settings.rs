@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use futures::future::join_all;
@@ -22,19 +21,12 @@ pub(crate) fn own(core: &Core) -> BTreeMap<String, String> {
     let settings = serde_json::to_value(&core.placement).unwrap_or_default();
     let settings = settings.as_object().into_iter().flatten();
     let weights = if core.localizer.has_aliked() { "set" } else { "unset" };
-    let weights = core
-        .host
-        .protocol()
-        .has_format(FORMAT_4)
-        .then(|| (ALIKED_WEIGHTS.to_owned(), weights.to_owned()));
+    let weights = [(ALIKED_WEIGHTS.to_owned(), weights.to_owned())];
     settings.map(|(name, value)| (name.clone(), value.to_string())).chain(weights).collect()
 }
 
-/// A notice for each setting on which the nodes that answer disagree. None before format 3.
+/// A notice for each setting on which the nodes that answer disagree.
 pub(crate) async fn differences(core: &Core) -> Vec<String> {
-    if !core.host.protocol().has_format(FORMAT_3) {
-        return Vec::new();
-    }
     let catalog = core.catalog();
     let nodes = catalog.nodes.values().filter(|node| node.state != NodeState::Removed);
     let others: Vec<_> =

@@ -329,16 +329,11 @@ impl<'a> Dispatch<'a> {
             || matches!(request, ShardRequest::Split { .. } | ShardRequest::Merge(_));
         let (shard_id, epoch) = (shard.shard_id, shard.epoch);
         let (budget_ms, range) = (budget_ms(timeout), shard.range);
-        let mut call = ShardCall { shard: shard_id, epoch, range, budget_ms, request };
+        let call = ShardCall { shard: shard_id, epoch, range, budget_ms, request };
         if is_here {
             return core.serve(call, &core.deadline(timeout)).await;
         }
         counter!(name::FORWARDED_TOTAL, "kind" => kind).increment(1);
-        if let Some(filter) = call.request.filter_mut()
-            && !core.host.protocol().has_format(anchorhold_consensus::FORMAT_4)
-        {
-            filter.lower_to_format_3();
-        }
         let via = needs_leader.then(|| relay::choose(core, node)).flatten();
         let (next, content) = match via {
             Some(via) => (via, NodeRequest::Relay { to: node, call: Box::new(call) }),

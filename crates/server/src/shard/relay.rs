@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_5;
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use anchorhold_proto::limits;
@@ -17,7 +16,7 @@ use crate::protocol::{self, NodeRequest, ShardCall, ShardError, ShardReply};
 
 /// The node through which to ask one that is silent here; a random one, so that retries find a way.
 pub(super) fn choose(core: &Core, to: NodeId) -> Option<NodeId> {
-    if !core.host.is_silent(to) || !core.host.protocol().has_format(FORMAT_5) {
+    if !core.host.is_silent(to) {
         return None;
     }
     let catalog = core.catalog();

@@ -22,10 +22,15 @@ const RADIO_TAG: &str = "radio:wifi:a4:2b:b0:11:22:33";
 
 struct Upgrade {
     terminal: Terminal,
-    /// An anchor with a radio id, which no token has created.
+    /// An anchor with a radio id and a map, which no token has created.
     tagged: String,
     /// The key of an account whose quota allows one anchor.
     limited_key: String,
+}
+
+/// A map that is too large to stay in its row.
+fn large_map() -> Vec<u8> {
+    (0..=u8::MAX).cycle().take(100_000).collect()
 }
 
 /// A client that keeps to these endpoints.
@@ -62,6 +67,8 @@ impl Upgrade {
         let put = format!("anchor put --lat 1 --lon 2 --tag {RADIO_TAG} --api-key {api_key}");
         let tagged = text(&put, "id");
         terminal.api_key = api_key;
+        std::fs::write(terminal.cluster().data_dir().join("map.bin"), large_map()).unwrap();
+        terminal.stdout(&format!("anchor map put {tagged} map.bin --format test/1"));
         terminal.stdout("account quota set limited --anchors 1");
         Self { terminal, tagged, limited_key }
     }
@@ -120,7 +127,7 @@ impl Upgrade {
         terminal.eventually("cluster status --check").await;
     }
 
-    /// Each node serves the features of formats 3 to 6, and the backup goes on.
+    /// Each node serves the features of formats 3 to 7, and the backup goes on.
     async fn check_features(&self) {
         let terminal = &self.terminal;
         for endpoint in terminal.state().endpoints() {
@@ -137,6 +144,7 @@ impl Upgrade {
 
             self.check_private_note(&endpoint, &own).await;
             self.check_digest(&own).await;
+            self.check_map(&endpoint).await;
             run("token create ann --known-ids --maps");
             run("anchor put --lat 5 --lon 6 --creator erin");
             run("subject erase erin --yes");
@@ -156,6 +164,14 @@ impl Upgrade {
         let before = increments();
         until("an increment", || async { (before < increments()).then_some(()).ok_or(before) })
             .await;
+    }
+
+    /// The map that the previous release has put into its map store is whole.
+    async fn check_map(&self, endpoint: &str) {
+        let owner = client(vec![endpoint.to_owned()], &self.terminal.api_key).await;
+        let request = v1::GetFeatureMapRequest { id: self.tagged.clone(), ..Default::default() };
+        let map = owner.get_feature_map(request).await.unwrap().feature_map.unwrap();
+        assert!(map.content == large_map(), "{endpoint}");
     }
 
     /// A long page of linked anchors has a digest, which needs format 6.
@@ -228,7 +244,7 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
     {
         upgrade.roll(binary, kills_leaders).await;
     }
-    assert_eq!(terminal.json("cluster finalize")["data_format"], 7);
+    assert_eq!(terminal.json("cluster finalize")["data_format"], 8);
     upgrade.check_features().await;
     upgrade.kill_leader("b1").await;
 

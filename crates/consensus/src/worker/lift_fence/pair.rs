@@ -15,7 +15,6 @@ use anchorhold_storage::{GroupId, LogPosition};
 use openraft::async_runtime::WatchReceiver;
 use serde::{Deserialize, Serialize};
 
-use crate::format::protocol::FORMAT_6;
 use crate::format::types::Membership;
 use crate::format::wire::{WireLogId, from_wire_log_id, to_wire_log_id};
 use crate::host::registry::Registry;
@@ -47,9 +46,6 @@ pub(super) async fn trust_other_voter(
     registry: &Registry,
     replica: &Replica,
 ) -> Option<LogPosition> {
-    if registry.peers().stamp.version() < FORMAT_6 {
-        return None;
-    }
     let from = replica.replica_id().0;
     let stored = replica.raft().metrics().borrow_watched().membership_config.clone();
     let to = other_voter(stored.membership(), from)?;

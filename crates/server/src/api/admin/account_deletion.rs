@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_5;
 use anchorhold_model::catalog::{CatalogCommand, CatalogState, DeletedAccount, NodeState};
 use anchorhold_model::{AccountNumber, KeyRange, NodeId, ShardId};
 use anchorhold_proto::Failure;
@@ -17,7 +16,6 @@ use super::catalog::{no_account, propose, shown};
 use crate::api::middleware::Call;
 use crate::core::Core;
 use crate::protocol::{NodeReply, NodeRequest};
-use crate::report::NodeReport;
 use crate::scheduler::usage;
 
 /// How long a node may take to say what it holds.
@@ -64,13 +62,6 @@ async fn holdings(core: &Core, keys: KeyRange) -> wire::DeleteAccountResponse {
 
 /// Of each node that answers, its replicas of some keys with their anchors.
 async fn anchor_counts(core: &Core, keys: KeyRange) -> BTreeMap<NodeId, Vec<(ShardId, u64)>> {
-    if !core.host.protocol().has_format(FORMAT_5) {
-        let counts = |(node, report): (NodeId, NodeReport)| {
-            let own = report.replicas.values().filter(|it| it.descriptor.range.overlaps(&keys));
-            (node, own.map(|replica| (replica.shard, replica.anchors)).collect())
-        };
-        return core.survey().await.reports.into_iter().map(counts).collect();
-    }
     let ask = |node: NodeId| async move {
         if node == core.place.node {
             return Some((node, usage::anchor_counts(core, keys)));

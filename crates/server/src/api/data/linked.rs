@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anchorhold_consensus::{FORMAT_5, FORMAT_6};
+use anchorhold_consensus::FORMAT_6;
 use anchorhold_device::links::{place, resolved};
 use anchorhold_model::link::SOURCES_RADIUS_M;
 use anchorhold_model::{Rejection, cover};
@@ -61,12 +61,11 @@ pub(super) async fn add_linked(
     let caller = call.caller.viewer().map(|viewer| &viewer.subject);
     let first = caller.into_iter().chain(anchors().map(|anchor| &anchor.creator));
     let first = Vec::from_iter(first.cloned());
-    let first = call.core.host.protocol().has_format(FORMAT_5).then_some(first.as_slice());
     // A silent shard must leave time to answer with the results.
     let deadline = call.core.deadline(call.deadline.remaining() / 2);
     let ((outgoing, mut contributions), incoming) = tokio::join!(
         call.core.get_all(&targets, read, &deadline),
-        search.run_within(cover::merged(near.collect()), first, &call.core, &deadline),
+        search.run_within(cover::merged(near.collect()), Some(&first), &call.core, &deadline),
     );
     contributions.merge(&incoming.contributions);
     let is_partial = !incoming.unanswered.is_empty() || outgoing.iter().any(Result::is_err);

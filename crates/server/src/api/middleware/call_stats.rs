@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, PeerTimeout};
+use anchorhold_consensus::PeerTimeout;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{AccountNumber, NodeId, ShardId};
 use anchorhold_proto::convert::duration_to_wire;
@@ -63,10 +63,6 @@ pub(crate) async fn get(
     let node = NodeId(request.node_id);
     if request.node_id == 0 || node == core.place.node {
         return Ok(report(&core, has_subjects));
-    }
-    if !core.host.protocol().has_format(FORMAT_4) {
-        let message = "a node asks another for its calls only after `anchorhold cluster finalize`";
-        return Err(Failure::new(Reason::NotFinalized, message));
     }
     if !core.catalog().nodes.contains_key(&node) {
         return Err(Failure::new(Reason::NodeNotFound, format!("there is no node {node}")));
