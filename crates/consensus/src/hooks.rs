@@ -86,6 +86,8 @@ mutants! {
     MapRemovedEarly "map-removed-early";
     /// A row names a feature map's file that is not durable.
     MapNamedBeforeSync "map-named-before-sync";
+    /// The scheduler takes a feature map to need twice its size on a disk, and headroom does not.
+    MapCountedTwice "map-counted-twice";
 }
 
 impl Mutant {

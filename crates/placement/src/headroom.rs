@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
 
 use crate::plan::explain;
+use crate::space::{self, Usage};
 use crate::survey::{Site, Survey, ratio};
 use crate::{ClusterView, PlacementConfig, ShardStatus, WhyNot};
 
@@ -35,6 +36,13 @@ pub enum Risk {
     Disk {
         /// What they would hold, in thousandths of what they can.
         permille: u64,
+        /// The capacity that they lack, in bytes of shards.
+        lacking_bytes: u64,
+    },
+    /// All other replicas of some shards are on nodes with damaged data. Only the server finds that.
+    Damage {
+        /// How many.
+        shards: u64,
     },
 }
 
@@ -128,37 +136,68 @@ fn without_zone(survey: &Survey<'_>, zone: u16, config: &PlacementConfig) -> Zon
         shards_at_risk: Vec::new(),
         risks: Vec::new(),
     };
-    let (mut bytes, mut capacity, mut load, mut load_max) = (0_u64, 0_u64, 0_u64, 0_u64);
-    let (mut held_by_others, mut others) = (0_u64, 0_usize);
+    let (mut load, mut load_max, mut others) = (0_u64, 0_u64, 0_usize);
     let moves_abroad = moves_abroad(survey, zone);
-    for site in survey.sites.iter().filter(|site| moves_abroad || site.region == region) {
-        bytes = bytes.saturating_add(site.tally.bytes);
+    let sites = (0..).zip(&survey.sites).filter(|(_, site)| moves_abroad || site.region == region);
+    for (_, site) in sites.clone() {
         load = load.saturating_add(site.tally.leader_load);
         if site.zone == zone {
             answer.nodes += u64::from(!site.is_dead);
             answer.leaders += site.tally.leaders;
             answer.bytes = answer.bytes.saturating_add(site.tally.bytes);
-        } else if !site.is_dead && !site.is_silent {
-            capacity = capacity.saturating_add(site.capacity);
+        } else if !site.is_away() {
             load_max = load_max.saturating_add(site.load_max);
-            held_by_others = held_by_others.saturating_add(site.tally.bytes);
             others += 1;
         }
     }
     let voters = if moves_abroad { config.voters_regional } else { config.voters };
-    if others < voters {
+    let has_spare_node = voters <= others;
+    if !has_spare_node {
         // Each of them has a replica of everything already: nothing is rebuilt there.
-        (bytes, answer.bytes) = (held_by_others, 0);
+        answer.bytes = 0;
     }
-    answer.load_permille = ratio(load, load_max, 1_000);
-    answer.disk_permille = ratio(bytes, capacity, 1_000);
+    let slots = Vec::from_iter(sites.map(|(slot, _)| slot));
+    let Usage { permille, lacking_bytes } = match has_spare_node || others == 0 {
+        true => usage_of_survivors(survey, &slots, zone),
+        false => usage_with_replacements(survey, &slots, zone),
+    };
+    (answer.load_permille, answer.disk_permille) = (ratio(load, load_max, 1_000), permille);
     if config.repair_load_permille < answer.load_permille {
         answer.risks.push(Risk::Load { permille: answer.load_permille });
     }
-    if config.repair_usage_permille < answer.disk_permille {
-        answer.risks.push(Risk::Disk { permille: answer.disk_permille });
+    if 0 < lacking_bytes {
+        answer.risks.push(Risk::Disk { permille, lacking_bytes });
     }
     answer
+}
+
+/// How full some nodes would be after the others among them have taken over from a zone.
+fn usage_of_survivors(survey: &Survey<'_>, slots: &[u32], zone: u16) -> Usage {
+    let failed = |site: &Site| site.zone == zone || site.is_away();
+    let sites = slots.iter().map(|slot| &survey.sites[*slot as usize]);
+    let usage = space::usage(sites, failed, survey.config);
+    if 0 < usage.lacking_bytes {
+        return usage;
+    }
+    Usage { lacking_bytes: space::lacking_for_whole_shards(survey, slots, failed), ..usage }
+}
+
+/// The same where no node is spare, after empty disks of the same sizes have replaced the zone's.
+fn usage_with_replacements(survey: &Survey<'_>, slots: &[u32], zone: u16) -> Usage {
+    let config = survey.config;
+    // The size of a node that has not reported is unknown.
+    let sites = slots.iter().map(|slot| survey.sites[*slot as usize].clone());
+    let mut sites = Vec::from_iter(sites.filter(|site| !site.is_away() && 0 < site.capacity));
+    for site in sites.iter_mut().filter(|site| site.zone == zone) {
+        // A capacity includes the overhead of the replicas that are there, and an empty disk has none.
+        let overhead = site.tally.replicas.saturating_mul(config.replica_overhead_bytes);
+        site.capacity = site.capacity.saturating_sub(overhead).max(1);
+    }
+    let usage = space::usage(sites.iter(), |_| false, config);
+    let replaced = sites.iter().filter(|site| site.zone == zone);
+    let own = replaced.map(|site| space::usage([site].into_iter(), |_| false, config));
+    let lacking_bytes = own.map(|it| it.lacking_bytes).sum::<u64>().max(usage.lacking_bytes);
+    Usage { lacking_bytes, ..usage }
 }
 
 /// Whether the other regions would take over from a zone, so that their nodes count as its survivors:

@@ -27,6 +27,7 @@ pub mod place;
 pub mod target;
 pub mod words;
 mod survey;
+mod space;
 mod shard;
 mod rules;
 mod pair;
@@ -41,6 +42,7 @@ pub use place::{place, place_shards};
 pub use plan::plan;
 pub use potential::{Potential, potential};
 pub use progress::{ShardNow, progress};
+pub use space::disk_permille_max;
 pub use target::{NoTarget, check_target};
 pub use view::{ClassView, ClusterView, DiskState, NodeStatus, ReplicaStatus, ShardStatus, Tally};
 

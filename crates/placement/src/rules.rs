@@ -3,7 +3,7 @@
 use anchorhold_model::{NodeId, ReplicaRole};
 
 use crate::shard::Shard;
-use crate::{Operator, Reason, Step, WhyNot};
+use crate::{Operator, Reason, Step, WhyNot, space};
 
 impl Shard<'_> {
     /// The operator that serves a need, or why there is none.
@@ -78,9 +78,22 @@ impl Shard<'_> {
         };
         let target = match ready {
             Some(slot) => slot,
+            None if matches!(reason, Reason::DeadReplica(_)) && !self.want.is_spanned => {
+                self.choose_for_repair(role, &keep)?
+            }
             None => self.choose(role, &keep)?,
         };
         self.swap(node_id, target, reason)
+    }
+
+    /// The best node that leaves room for the other lost replicas.
+    fn choose_for_repair(&self, role: ReplicaRole, keep: &[u32]) -> Result<u32, WhyNot> {
+        let (mut target, mut taken) = (self.choose(role, keep)?, self.entry.slots.clone());
+        while space::strands_another(self.survey, self.entry, target) {
+            taken.push(target);
+            target = self.choose_untaken(role, keep, &taken).map_err(|_| WhyNot::Settling)?;
+        }
+        Ok(target)
     }
 
     fn hand_over(&self, node_id: NodeId, reason: Reason) -> Result<Operator, WhyNot> {

@@ -6,7 +6,7 @@ use anchorhold_model::{NodeId, ReplicaRole};
 use crate::plan::rank;
 use crate::survey::{Choice, Site, Survey, Want};
 use crate::view::{ReplicaStatus, ShardEntry};
-use crate::{Operator, Reason, Step, WhyNot};
+use crate::{Operator, Reason, Step, WhyNot, space};
 
 /// Voters of one shard that a look counts one by one; none has more.
 const VOTERS_MAX: usize = 16;
@@ -335,7 +335,7 @@ impl<'a> Shard<'a> {
             ReplicaRole::Voter => self.want.voter_regions.as_deref(),
             ReplicaRole::Learner => Some(self.want.learner_regions.as_slice()),
         };
-        let choose = |taken: &[u32]| {
+        let choose_below = |taken: &[u32], usage_permille_max: u64| {
             self.survey.choose(&Choice {
                 keep,
                 taken,
@@ -343,7 +343,16 @@ impl<'a> Shard<'a> {
                 preferred: self.want.leader_region,
                 residency: self.want.residency.as_deref(),
                 bytes: self.bytes(),
-                usage_permille_max: self.usage_permille_max(),
+                usage_permille_max,
+            })
+        };
+        let choose = |taken: &[u32]| {
+            choose_below(taken, self.usage_permille_max(role)).or_else(|why| {
+                if !why.is_hopeless() || !self.lacks(role) {
+                    return Err(why);
+                }
+                let last = choose_below(taken, space::disk_permille_max(self.survey.config))?;
+                self.survey.check_room_to_repair(last).map(|()| last).map_err(|_| why)
             })
         };
         let mut avoided = self.survey.view.avoided(self.entry.status.leader);
@@ -354,13 +363,22 @@ impl<'a> Shard<'a> {
         choose(&avoided).or_else(|why| if why.is_hopeless() { choose(taken) } else { Err(why) })
     }
 
-    /// How full a node may be that gets a replica of it: fuller if it lacks voters.
-    pub(crate) fn usage_permille_max(&self) -> u64 {
+    /// How full a node may be that gets a replica of it: fuller if it lacks such replicas.
+    pub(crate) fn usage_permille_max(&self, role: ReplicaRole) -> u64 {
         let config = self.survey.config;
-        if self.count().live < self.want.voters {
-            return config.repair_usage_permille;
+        if self.lacks(role) { config.repair_usage_permille } else { config.target_usage_permille }
+    }
+
+    /// Whether it has fewer live replicas with a role than its class wants.
+    fn lacks(&self, role: ReplicaRole) -> bool {
+        let replicas = self.entry.status.replicas.iter().zip(&self.entry.slots);
+        let live = replicas.filter(|(replica, slot)| {
+            replica.role == role && is_live(replica, &self.survey.sites[**slot as usize])
+        });
+        match role {
+            ReplicaRole::Voter => live.count() < self.want.voters,
+            ReplicaRole::Learner => live.count() < self.want.learners,
         }
-        config.target_usage_permille
     }
 
     /// What a replica of it weighs.

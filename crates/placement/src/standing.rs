@@ -211,7 +211,7 @@ impl Look<'_> {
         if site.capacity == 0 {
             return Place::Unheard;
         }
-        if shard.usage_permille_max() < site.permille_with(shard.bytes()) {
+        if shard.usage_permille_max(role) < site.permille_with(shard.bytes()) {
             return Place::NoRoom;
         }
         let held = shard.slots(role);

@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_model::catalog::{ClassKind, NodeState};
-use anchorhold_model::{ClassId, NodeId, Timestamp};
+use anchorhold_model::{ClassId, NodeId, ShardId, Timestamp};
 
 use crate::pair::is_switchover;
+use crate::space;
 use crate::view::{Goal, ShardEntry, Share, Tally, influence};
 use crate::{ClassView, ClusterView, DiskState, Limit, NodeStatus, Operator, PlacementConfig};
 use crate::{Reason, WhyNot};
@@ -90,6 +91,8 @@ pub(crate) struct Survey<'a> {
     /// Per region, whether its survivors could carry what its dead nodes held.
     region_room: Vec<Result<(), WhyNot>>,
     pub(crate) wants: BTreeMap<ClassId, Want>,
+    /// The shards that have got an operator in this plan.
+    planned: BTreeSet<ShardId>,
     operators: usize,
     merges: usize,
     splits: usize,
@@ -146,6 +149,7 @@ impl<'a> Survey<'a> {
             region_room: room_of_regions(&sites, regions.len(), config),
             sites,
             wants: BTreeMap::new(),
+            planned: BTreeSet::new(),
             operators: view.in_flight().count(),
             merges: view.in_flight().filter(|op| op.reason == Reason::Merge).count(),
             splits: view.in_flight().filter(|op| op.splits()).count(),
@@ -306,7 +310,7 @@ impl<'a> Survey<'a> {
             + u64::from(one.zone == other.zone) * SAME_ZONE
     }
 
-    /// Whether the survivors of a dead node's region could carry what its dead nodes held.
+    /// Whether the survivors of a node's region could carry what its dead nodes held.
     pub(crate) fn check_room_to_repair(&self, slot: u32) -> Result<(), WhyNot> {
         self.region_room[usize::from(self.sites[slot as usize].region)]
     }
@@ -382,6 +386,11 @@ impl<'a> Survey<'a> {
         })
     }
 
+    /// Whether a shard has an operator, which the nodes' tallies count as finished.
+    pub(crate) fn is_changing(&self, shard_id: ShardId) -> bool {
+        self.view.operator(shard_id).is_some() || self.planned.contains(&shard_id)
+    }
+
     /// Whether what happened then is so young that it should show its effect first. 0 is long ago.
     pub(crate) fn is_settling(&self, since: Timestamp, settle_ms: u64) -> bool {
         since != Timestamp(0) && self.now.0 < since.0.saturating_add(settle_ms)
@@ -439,6 +448,7 @@ impl<'a> Survey<'a> {
             self.zones[usize::from(self.sites[slot].zone)].incoming += work.incoming;
             self.reopen(slot);
         }
+        self.planned.insert(operator.shard_id);
         self.operators += 1;
         self.merges += usize::from(operator.reason == Reason::Merge);
         self.splits += usize::from(operator.splits());
@@ -478,6 +488,11 @@ impl Want {
 }
 
 impl Site {
+    /// Whether it is dead or silent.
+    pub(crate) fn is_away(&self) -> bool {
+        self.is_dead || self.is_silent
+    }
+
     /// Whether it may be given a leadership.
     pub(crate) fn may_lead(&self) -> bool {
         self.is_open && !self.sheds_leaders
@@ -562,21 +577,11 @@ fn room_of_regions(
     regions: usize,
     config: &PlacementConfig,
 ) -> Vec<Result<(), WhyNot>> {
-    let mut bytes = vec![0_u64; regions];
-    let mut capacity = vec![0_u64; regions];
-    let mut is_lost = vec![true; regions];
-    for site in sites {
-        let region = usize::from(site.region);
-        bytes[region] = bytes[region].saturating_add(site.tally.bytes);
-        if !site.is_dead && !site.is_silent {
-            capacity[region] = capacity[region].saturating_add(site.capacity);
-            is_lost[region] = false;
-        }
-    }
     let room = |region: usize| {
-        if is_lost[region] {
+        let sites = || sites.iter().filter(|site| usize::from(site.region) == region);
+        if sites().all(Site::is_away) {
             Err(WhyNot::RegionLost)
-        } else if ratio(bytes[region], capacity[region], 1_000) <= config.repair_usage_permille {
+        } else if space::usage(sites(), Site::is_away, config).lacking_bytes == 0 {
             Ok(())
         } else {
             Err(WhyNot::NoRoomInRegion)

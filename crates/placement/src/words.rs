@@ -10,6 +10,13 @@ pub fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
+/// A size that is rounded up, so that it suffices: `31.5 MiB`, `2.1 GiB`.
+pub fn size(bytes: u64) -> String {
+    let (shift, unit) = if bytes < 1 << 30 { (20, "MiB") } else { (30, "GiB") };
+    let tenths = (u128::from(bytes) * 10).div_ceil(1 << shift);
+    format!("{}.{} {unit}", tenths / 10, tenths % 10)
+}
+
 /// The first few of `total` items: `s1, s2`, or `s1, s2 and 7 more`.
 pub fn list<T: Display>(items: &[T], total: u64) -> String {
     let named: Vec<String> = items.iter().take(LISTED_MAX).map(ToString::to_string).collect();
@@ -37,6 +44,11 @@ pub fn subject<T: Display>(items: &[T], one: &str, several: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_size_is_rounded_up() {
+        assert_eq!([1, 63 << 19, (1 << 30) + 1].map(size), ["0.1 MiB", "31.5 MiB", "1.1 GiB"]);
+    }
 
     #[test]
     fn a_count_agrees_with_its_noun_and_its_list() {

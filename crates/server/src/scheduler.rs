@@ -16,6 +16,8 @@ mod observe;
 mod lag;
 mod slow_disks;
 mod disk_gauges;
+pub(crate) mod disk_space;
+mod full_disks;
 pub(crate) mod headroom;
 pub(crate) mod disk_probe;
 mod stuck_operators;
@@ -49,6 +51,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::NodeLiveness;
+#[cfg(debug_assertions)]
+use anchorhold_consensus::hooks::Mutant;
 use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogState, NodeState, OperatorRecord, Reason, Wish,
 };
@@ -60,7 +64,9 @@ pub use crate::report::{Seen, ShardPast};
 
 use self::cluster_status::Survey;
 use self::disk_gauges::DiskGauges;
+use self::disk_space::DiskModel;
 use self::executor::Ends;
+use self::full_disks::FullDisks;
 use self::headroom::HeadroomGauges;
 use self::observe::Observer;
 use self::stuck_operators::{broken_link, why_hopeless};
@@ -108,6 +114,7 @@ struct Scheduler {
     rounds: u64,
     headroom: HeadroomGauges,
     disks: DiskGauges,
+    full_disks: FullDisks,
 }
 
 impl Core {
@@ -141,6 +148,7 @@ impl Scheduler {
             rounds: 0,
             headroom: HeadroomGauges::default(),
             disks: DiskGauges::default(),
+            full_disks: FullDisks::default(),
         }
     }
 
@@ -197,11 +205,12 @@ impl Scheduler {
             return;
         }
         let config = self.settings.planning(&catalog.scheduler);
-        let view = self.view(&survey, &catalog, &config, now);
+        let mut view = self.view(&survey, &catalog, &config, now);
         self.headroom.look(&survey, &view, &config);
         if catalog.scheduler.is_paused {
             return;
         }
+        self.full_disks.mark_lost(&survey, &mut view, &config, now);
         let operators = self.plan(&view, &config, now);
         self.start(operators, now).await;
         self.see_to_operators(&self.core.catalog());
@@ -237,7 +246,13 @@ impl Scheduler {
         let seen = self.observer.seen(survey, &self.settings, config.split_load, now);
         self.core.seen.lock().clone_from(seen);
         self.disks.look(&seen.slow_disks);
-        let mut view = view::cluster_view(survey, catalog, &self.settings, seen);
+        let disks = DiskModel::of(survey);
+        #[cfg(debug_assertions)]
+        let disks = match self.core.host.has_mutant(Mutant::MapCountedTwice) {
+            true => disks.with_maps_counted_twice(),
+            false => disks,
+        };
+        let mut view = view::view_with(survey, catalog, &self.settings, seen, disks);
         self.broken_links.retain(|_, until| now < *until);
         self.broken_links.keys().for_each(|(from, to)| view.avoid(*from, *to));
         self.postponed_splits.retain(|_, until| now < *until);

@@ -8,6 +8,7 @@
 //! P8: of shards with equal needs, those with fewer live voters come first. P9: an operator of an
 //! old epoch is dropped. P10: steps may be taken twice.
 
+mod disk_space;
 mod leader_zones;
 mod regions;
 

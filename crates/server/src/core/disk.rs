@@ -167,7 +167,7 @@ impl Disk {
         let mut free = self.free();
         *state = self.rules().next(before, free);
         if *state == DiskState::Normal {
-            let spare = self.config.almost_full_bytes.saturating_mul(5) / 4;
+            let spare = self.reserve_bytes();
             let has_room = free.saturating_sub(spare) >= self.config.ballast_bytes;
             if has_room && self.ballast.held_bytes() < self.config.ballast_bytes {
                 match self.ballast.place(spare) {
@@ -249,6 +249,11 @@ impl Disk {
         self.ballast_bytes.store(0, Ordering::Relaxed);
         tracing::warn!(released, "deleted the ballast file on request");
         Ok(released)
+    }
+
+    /// The free space at which an almost full disk counts as normal again.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        self.config.almost_full_bytes.saturating_mul(5) / 4
     }
 
     /// Bytes that were free at the last look.

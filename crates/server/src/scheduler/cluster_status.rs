@@ -49,6 +49,8 @@ pub struct Survey {
     pub(crate) links: Links,
     /// The nodes that a recovery has removed.
     pub(crate) lost_nodes: BTreeSet<NodeId>,
+    /// The free space that a disk needs to count as normal, by this node's settings.
+    pub(crate) disk_reserve_bytes: u64,
 }
 
 /// One shard, put together from its replicas' reports.
@@ -189,6 +191,7 @@ impl Core {
             reports,
             catalog_voters: self.host.catalog_voters(),
             links: Links::default(),
+            disk_reserve_bytes: self.disk.reserve_bytes(),
         }
     }
 

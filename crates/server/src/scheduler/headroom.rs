@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 
-use anchorhold_model::ShardId;
 use anchorhold_model::catalog::NodeRecord;
+use anchorhold_model::{NodeId, ShardId};
 use anchorhold_placement::headroom::{NAMED_MAX, Risk, ZoneHeadroom, headroom};
 use anchorhold_placement::{ClusterView, PlacementConfig};
 use metrics::gauge;
 
-use crate::scheduler::cluster_status::{Health, Survey};
+use crate::scheduler::cluster_status::{Health, ShardSurvey, Survey};
 use crate::telemetry::name;
 
 /// Looks at the cluster for each time that it is reckoned: that takes about as long as a plan.
@@ -100,15 +100,34 @@ pub(crate) fn of_zones(
             at_risk.truncate(NAMED_MAX);
             zone.shards_at_risk = at_risk;
         }
+        let exposed = shards.iter().filter(|shard| has_last_intact_copy(survey, shard, is_lost));
+        let shards = exposed.count() as u64;
+        zone.risks.extend((0 < shards).then_some(Risk::Damage { shards }));
     }
     zones
+}
+
+/// Whether some nodes have a shard's last intact replicas, because all others report damaged data.
+fn has_last_intact_copy(
+    survey: &Survey,
+    shard: &ShardSurvey<'_>,
+    is_lost: impl Fn(&NodeRecord) -> bool,
+) -> bool {
+    let is_lost = |node: &NodeId| survey.catalog.nodes.get(node).is_some_and(&is_lost);
+    let is_damaged =
+        |node: &NodeId| survey.reports.get(node).is_some_and(|it| !it.damage.is_empty());
+    let nodes = || shard.replicas.keys().copied();
+    let mut intact = nodes().filter(|node| !is_damaged(node)).peekable();
+    nodes().any(|node| is_damaged(&node))
+        && intact.peek().is_some()
+        && intact.all(|it| is_lost(&it))
 }
 
 fn losses(survey: &Survey, view: &ClusterView, config: &PlacementConfig) -> Vec<Loss> {
     let zones = of_zones(survey, view, config).into_iter().map(|zone| {
         let shards = zone.risks.iter().map(|risk| match risk {
             Risk::Quorum { shards } => *shards,
-            Risk::Load { .. } | Risk::Disk { .. } => 0,
+            Risk::Load { .. } | Risk::Disk { .. } | Risk::Damage { .. } => 0,
         });
         // The planner knows nothing of the catalog's own group.
         let keeps_catalog = survey.catalog_survives_without(&zone.region, &zone.zone);

@@ -10,13 +10,8 @@ use anchorhold_placement::{
 use crate::config::PlacementSettings;
 use crate::report::{NodeReport, ReplicaReport, Seen, ShardPast};
 use crate::scheduler::cluster_status::{ShardSurvey, Survey};
+use crate::scheduler::disk_space::DiskModel;
 use crate::scheduler::links;
-
-/// Bytes that a byte of rows takes on disk: 3.4 were measured, log and state engine together
-/// (docs/reference/measurements.md).
-const DISK_BYTES_PER_ROW_BYTE: u64 = 4;
-/// The same for a byte of a feature map from format 7 on: its file, and the log for a while.
-const DISK_BYTES_PER_MAP_BYTE: u64 = 2;
 
 /// What the planner knows; `seen` is what was seen over time.
 pub fn cluster_view(
@@ -25,8 +20,18 @@ pub fn cluster_view(
     settings: &PlacementSettings,
     seen: &Seen,
 ) -> ClusterView {
+    view_with(survey, catalog, settings, seen, DiskModel::of(survey))
+}
+
+/// The same with a given model of the disks.
+pub(super) fn view_with(
+    survey: &Survey,
+    catalog: &CatalogState,
+    settings: &PlacementSettings,
+    seen: &Seen,
+    disks: DiskModel,
+) -> ClusterView {
     let config = settings.planning(&catalog.scheduler);
-    let replica_bytes = config.replica_overhead_bytes;
     let mut view = ClusterView::new(config);
     for class in catalog.classes.values() {
         view.set_class(ClassView {
@@ -38,11 +43,9 @@ pub fn cluster_view(
     }
     let shards = survey.shards();
     let unelectable = links::unelectable(survey, &shards);
-    let disk_percent = disk_percent(survey);
     for node in catalog.nodes.values() {
         let report = survey.reports.get(&node.node_id);
-        let capacity_bytes =
-            report.map_or(0, |report| capacity_bytes(report, replica_bytes, disk_percent));
+        let capacity_bytes = report.map_or(0, |report| disks.capacity_bytes(report, &config));
         let mut status = node_status(node, report, settings, seen, capacity_bytes);
         status.is_slow |= unelectable.contains(&node.node_id);
         view.set_node(status);
@@ -108,27 +111,6 @@ fn node_status(
         capacity_bytes,
         load_max: settings.load_max,
     }
-}
-
-/// Bytes of rows that a node's disk can hold: what shards are measured in. What it has already, each
-/// replica with what it weighs beside its rows, and what its free space is good for.
-fn capacity_bytes(report: &NodeReport, replica_bytes: u64, disk_percent: u64) -> u64 {
-    let held = report.replicas.values().map(|replica| replica.bytes.saturating_add(replica_bytes));
-    held.sum::<u64>().saturating_add(report.disk_bytes_free.saturating_mul(100) / disk_percent)
-}
-
-/// The disk space that stored bytes take, in percent of them, by the share of maps in the whole cluster:
-/// by a node's own share, each move would change its capacity.
-fn disk_percent(survey: &Survey) -> u64 {
-    let (mut bytes, mut maps) = (0_u64, 0_u64);
-    for replica in survey.reports.values().flat_map(|report| report.replicas.values()) {
-        if let Some(map_bytes) = replica.extension.map_bytes {
-            bytes += replica.bytes;
-            maps += map_bytes.min(replica.bytes);
-        }
-    }
-    let maps_percent = maps.saturating_mul(100) / bytes.max(1);
-    maps_percent * DISK_BYTES_PER_MAP_BYTE + (100 - maps_percent) * DISK_BYTES_PER_ROW_BYTE
 }
 
 fn shard_status(shard: &ShardSurvey<'_>, seen: ShardPast, absent_ms: u64) -> ShardStatus {
@@ -232,28 +214,6 @@ mod tests {
         assert_eq!(led(&found), [1, 0, 0]);
         found.reports.insert(NodeId(2), leader);
         assert_eq!(led(&found), [0, 1, 0], "somebody else leads it now");
-    }
-
-    #[test]
-    fn a_disk_holds_the_rows_that_it_has_and_those_that_its_free_space_is_good_for() {
-        let mut report = survey(&[1]).reports.remove(&NodeId(1)).unwrap();
-        report.disk_bytes = 700;
-        report.disk_bytes_free = 400;
-        let replica = report.replicas.get_mut(&ShardId(1)).unwrap();
-        Arc::make_mut(replica).bytes = 200;
-        // One byte is the catalog's.
-        assert_eq!(capacity_bytes(&report, 0, 400), 201 + 100);
-        assert_eq!(capacity_bytes(&report, 10, 400), 201 + 2 * 10 + 100);
-    }
-
-    #[test]
-    fn maps_take_half_the_disk_space_of_other_rows() {
-        let mut found = survey(&[1]);
-        assert_eq!(disk_percent(&found), 400);
-        let report = found.reports.get_mut(&NodeId(1)).unwrap();
-        let replica = Arc::make_mut(report.replicas.get_mut(&ShardId(1)).unwrap());
-        (replica.bytes, replica.extension.map_bytes) = (999, Some(900));
-        assert_eq!(disk_percent(&found), 220);
     }
 
     fn slow_nodes(found: &Survey) -> Vec<u64> {

@@ -26,6 +26,7 @@ use crate::api::middleware::audit_target::{self, copy};
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
 use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::disk_space::DiskModel;
 use crate::scheduler::explain::Explainer;
 use crate::scheduler::view::{cluster_view, led_by};
 use crate::scheduler::{disk_probe, headroom, lost_nodes};
@@ -425,8 +426,9 @@ async fn get_headroom(
     let survey = disk_probe::survey(&call.core).await;
     let config = call.core.placement.planning(&call.core.catalog().scheduler);
     let zones = headroom::of_zones(&survey, &view_of(&call, &survey), &config);
+    let disks = DiskModel::of(&survey);
     let zones = zones.iter().map(|zone| {
-        let mut answer = zone_headroom(zone, &sick_disks(&survey));
+        let mut answer = zone_headroom(zone, &sick_disks(&survey), disks);
         // The planner knows nothing of the catalog's own group.
         if !survey.catalog_survives_without(&zone.region, &zone.zone) {
             answer.risks.insert(0, "the catalog would have no quorum".to_owned());
@@ -437,24 +439,34 @@ async fn get_headroom(
     Ok(wire::GetHeadroomResponse { zones: zones.collect() })
 }
 
-fn zone_headroom(zone: &ZoneHeadroom, sick_disks: &str) -> wire::ZoneHeadroom {
+fn zone_headroom(zone: &ZoneHeadroom, sick_disks: &str, disks: DiskModel) -> wire::ZoneHeadroom {
     let percent = |permille: u64| permille / 10;
+    let limit = anchorhold_placement::PlacementConfig::default().repair_usage_permille;
     let risks = zone.risks.iter().map(|risk| match risk {
         Risk::Quorum { shards } => {
             let shards = words::counted(*shards, "shard", &zone.shards_at_risk);
             format!("{shards} would have no quorum{sick_disks}")
         }
         Risk::Load { permille: u64::MAX } => "no node would be left to lead".to_owned(),
-        Risk::Disk { permille: u64::MAX } => "no node would be left to hold replicas".to_owned(),
+        Risk::Disk { permille: u64::MAX, .. } => {
+            "no node would be left to hold replicas".to_owned()
+        }
         Risk::Load { permille } => {
             format!(
                 "the remaining nodes would be at {} % of placement.load_max",
                 percent(*permille)
             )
         }
-        Risk::Disk { permille } => {
-            format!("the remaining disks would be {} % full", percent(*permille))
-        }
+        Risk::Disk { permille, lacking_bytes } => format!(
+            "the remaining disks would be {} % full{}, and lack {} for a rebuild",
+            percent(*permille),
+            if *permille <= limit { " on average, but some are too small" } else { "" },
+            words::size(disks.disk_bytes(*lacking_bytes))
+        ),
+        Risk::Damage { shards } => format!(
+            "all other replicas of {} are on nodes with damaged data",
+            words::count(*shards, "shard")
+        ),
     });
     wire::ZoneHeadroom {
         region: zone.region.clone(),

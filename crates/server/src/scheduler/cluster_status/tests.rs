@@ -83,6 +83,7 @@ pub(crate) fn survey(up: &[u64]) -> Survey {
         catalog_voters: nodes.into(),
         links: Links::default(),
         lost_nodes: BTreeSet::new(),
+        disk_reserve_bytes: 0,
     }
 }
 
