@@ -4,6 +4,7 @@
 
 mod catalog;
 pub(crate) mod catalog_recovery;
+pub(crate) mod copy_check;
 mod fencing;
 pub(crate) mod failover;
 pub(crate) mod finalize;
@@ -49,6 +50,7 @@ use crate::health::liveness::Verdict;
 use crate::health::{Fitness, FitnessReport};
 use crate::host::catalog::CatalogAnswer;
 use crate::host::catalog_recovery::Told;
+use crate::host::copy_check::AddressHistory;
 use crate::host::membership::MemberCall;
 use crate::host::registry::{Registry, has_moved_out};
 use crate::log::fence;
@@ -90,7 +92,8 @@ pub struct HostStart {
     pub node: NodeRegistration,
     /// Found the catalog here, with this cluster name, if this node has none yet.
     pub found: Option<String>,
-    /// Peer addresses known beside those in the catalog (`host:port`).
+    /// Peer addresses known beside those in the catalog (`host:port`). Of this node's own entries, the
+    /// first is the catalog's, and the others are where it was started before, in order.
     pub peers: Vec<(NodeId, String)>,
     /// Timers and bounds.
     pub config: ConsensusConfig,
@@ -143,6 +146,7 @@ pub struct BrokenReplica {
 struct Inner {
     registry: Arc<Registry>,
     node: NodeRegistration,
+    history: AddressHistory,
     calls: Arc<dyn CallHandler>,
     /// What nodes have said of their replicas of the catalog.
     told: Told,
@@ -192,7 +196,7 @@ impl Host {
             snapshot_pace: Arc::new(Pace::new(start.config.snapshot_bytes_per_second_max)),
             bulk: Arc::new(Bulk::new(seams.clock.clone(), start.config.bulk_rests)),
             batcher: Arc::new(Batcher::new(seams.clock.clone(), proposal_delay_max)),
-            config: start.config,
+            config: start.config.clone(),
             stamper: Arc::new(Stamper::new(seams.clock.clone(), Arc::clone(&fitness))),
             fitness,
             submitter: Arc::new(Submitter::new(seams.log.clone(), seams.offload.clone())),
@@ -210,15 +214,17 @@ impl Host {
         parts.merges.load(&*parts.seams.state)?;
         let catalog = open_catalog(&parts, &start.identity).await?;
         let registry = Registry {
-            identity: start.identity,
+            identity: start.identity.clone(),
             parts,
             replicas: RwLock::default(),
             catalog: ArcSwap::new(catalog),
         };
+        let history = AddressHistory::new(&start, &registry);
         let host = Self {
             inner: Arc::new(Inner {
                 registry: Arc::new(registry),
                 node: start.node,
+                history,
                 calls,
                 told: Told::default(),
                 waiting: Mutex::default(),
@@ -310,6 +316,12 @@ impl Host {
         // What makes the log faster is not worth a disk that fills.
         let affordable_bytes = if disk == DiskState::Normal { spare_bytes / 4 } else { 0 };
         self.parts().seams.log.limit_spare_bytes(affordable_bytes);
+    }
+
+    /// Whether a fault harness has put a bug into this node.
+    #[cfg(debug_assertions)]
+    pub fn has_mutant(&self, mutant: crate::hooks::Mutant) -> bool {
+        self.parts().seams.hooks.has(mutant)
     }
 
     /// How this node is.
@@ -476,7 +488,7 @@ impl Host {
             self.peers().fencing.set_region(node.node_id, &node.region);
         }
         for node in catalog.nodes.values().filter(|node| !has_moved_out(&catalog, node)) {
-            self.peers().set_address(node.node_id, &node.peer_address);
+            self.peers().set_registered_address(node.node_id, &node.peer_address);
         }
     }
 
@@ -551,6 +563,12 @@ fn open_maps(seams: &Seams, peers: &Arc<Peers>) -> Result<Arc<Maps>, StateError>
     let peers = Arc::clone(peers);
     let is_enabled = Box::new(move || FORMAT_7 <= peers.stamp.version());
     let maps = Maps::open(seams.state.clone(), &seams.snapshots, is_enabled)?;
+    // Every node has the catalog's log and a snapshot of it.
+    if seams.log.group(CATALOG_GROUP).is_none()
+        || !seams.snapshots.groups().contains(&CATALOG_GROUP)
+    {
+        maps.kept.keep_orphans(tokio::time::Instant::now());
+    }
     #[cfg(debug_assertions)]
     let maps = maps.with_hooks(seams.hooks.clone());
     Ok(Arc::new(maps))

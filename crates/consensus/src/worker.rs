@@ -6,12 +6,14 @@
 
 pub(crate) mod catalog_voters;
 pub(crate) mod election;
+pub(crate) mod file_check;
 pub(crate) mod health_check;
 pub(crate) mod leader_poll;
 pub(crate) mod lift_fence;
 pub(crate) mod log_compaction;
 pub(crate) mod map_collector;
 pub(crate) mod map_repair;
+pub(crate) mod map_retention;
 pub(crate) mod probe;
 pub(crate) mod replica_repair;
 pub(crate) mod shard_report;

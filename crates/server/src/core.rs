@@ -96,6 +96,8 @@ pub struct Core {
     pub disk: Arc<Disk>,
     /// What the last round of scrubbing found damaged, for people.
     pub damage: Mutex<Vec<String>>,
+    /// The files that somebody has removed and that are not written again yet, for people.
+    pub(crate) missing_files: Mutex<Vec<String>>,
     /// What is wrong with the certificates.
     pub(crate) tls_report: Mutex<TlsReport>,
     /// Whether the last reload of the configuration has failed.
@@ -222,6 +224,7 @@ impl Core {
             place: parts.place,
             disk: parts.disk,
             damage: Mutex::default(),
+            missing_files: Mutex::default(),
             tls_report: Mutex::default(),
             is_reload_failing: AtomicBool::default(),
             purge_problem: Mutex::default(),

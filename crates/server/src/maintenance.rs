@@ -4,6 +4,7 @@
 //!
 //! Not here: changes to the members or bounds of shards (`scheduler`), starting the jobs (`node`).
 
+pub(crate) mod kept_maps;
 pub(crate) mod purge;
 mod purge_quorum;
 pub mod scrub;

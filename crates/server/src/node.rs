@@ -9,12 +9,14 @@ mod admin_key_files;
 mod aliked_weights;
 mod bootstrap;
 pub mod console;
+mod copies;
 mod cors;
 pub mod data_dir;
 mod dial_map;
 #[cfg(debug_assertions)]
 pub mod fault_injection;
 mod fencing;
+mod file_check;
 pub mod http;
 mod issuer_keys;
 pub mod listen;
@@ -37,8 +39,7 @@ use std::time::Duration;
 
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_consensus::{
-    Clock, Dial, Exit, Host, HostStart, Identity, Joined, NodeRegistration, Offload, Seams,
-    founder, runs_at,
+    Clock, Dial, Exit, Host, HostStart, Identity, Joined, NodeRegistration, Offload, Seams, founder,
 };
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::CatalogState;
@@ -63,6 +64,7 @@ use crate::core::disk::Disk;
 use crate::core::{Core, CoreParts, Place};
 use crate::data_format::{self, DATA_FORMAT};
 use crate::maintenance::compaction::Renewal;
+use crate::maintenance::kept_maps;
 use crate::maintenance::purge::Purge;
 use crate::maintenance::scrub::Scrub;
 use crate::scheduler::quorum_watch;
@@ -156,6 +158,7 @@ impl Node {
         }
         let http = bind_http(&config).await?.map(|port| tls.secure_http(port));
         let (http_address, probes) = (http.as_ref().map(|port| port.address), Probes::serve(http));
+        copies::refuse_copy(&config, &data_dir, &seams).await?;
         let (disk, stores) = open_stores(&config, &seams).await?;
         let bound = tls.secure_ports(bind(&config, &*seams.listen, http_address).await?);
         let registration = registration(&config, &bound.addresses());
@@ -227,7 +230,8 @@ impl Node {
         issuer_keys::open(&core, &data_dir);
         // First, because nodes that start together ask each other.
         let peer_port = tokio::spawn(ports::serve_peers(Arc::clone(&core), peer));
-        if let Err(error) = fencing::check_at_start(&core.host, config.salvage).await {
+        let checked = fencing::check_at_start(&core.host, config.salvage).await;
+        if let Err(error) = checked.and_then(|()| copies::check(&core.host, &data_dir)) {
             core.host.shutdown().await;
             peer_port.abort();
             drop(peer_port.await);
@@ -244,6 +248,8 @@ impl Node {
         let follow = admin_key_files::follow(Arc::clone(&admin_key_files), Arc::clone(&core));
         upkeep.push(tokio::spawn(follow));
         upkeep.push(tokio::spawn(log_file_check::run(Arc::clone(&core), Arc::clone(&exit))));
+        let (host, directory) = (core.host.clone(), Arc::downgrade(&data_dir));
+        upkeep.push(tokio::spawn(copies::exit_if_copy(host, directory, Arc::clone(&exit))));
         let renewal =
             renewable.map(|it| Renewal::new(Arc::clone(&core), it, exit, config.disk.clone()));
         upkeep.extend(renewal.into_iter().flat_map(|it| start_compaction(&core, it, config)));
@@ -377,6 +383,7 @@ fn start_compaction(
 /// Starts what runs in the background.
 fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<JoinHandle<()>> {
     let (catalog, offload) = (core.host.catalog(), Arc::clone(&core.offload));
+    let history = copies::history(data_dir, core.place.node);
     vec![
         tokio::spawn(Arc::clone(core).follow_catalog()),
         tokio::spawn(Arc::clone(core).confirm_catalog_first()),
@@ -384,7 +391,7 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         tokio::spawn(crate::scheduler::catalog_leader::run(Arc::clone(core))),
         tokio::spawn(Arc::clone(&core.histories).run()),
         tokio::spawn(bootstrap::clear_request(catalog.clone(), Arc::downgrade(data_dir))),
-        tokio::spawn(remember_peers(catalog, Arc::downgrade(data_dir), offload)),
+        tokio::spawn(remember_peers(catalog, history, Arc::downgrade(data_dir), offload)),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).sweep_forever()),
         tokio::spawn(measure_grace(Arc::clone(core), data_dir)),
         fencing::spawn_until_fenced(
@@ -397,6 +404,8 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         tokio::spawn(crate::scheduler::last_sync::poll::run(Arc::clone(core))),
         fencing::spawn_until_fenced(&core.host, quorum_watch::run(Arc::clone(core))),
         fencing::spawn_until_fenced(&core.host, scrub.run()),
+        tokio::spawn(file_check::run(Arc::clone(core), data_dir)),
+        fencing::spawn_until_fenced(&core.host, kept_maps::run(Arc::clone(core))),
         tokio::spawn(Arc::clone(&core.disk).watch(core.host.clone(), Arc::clone(&core.offload))),
     ]
 }
@@ -468,7 +477,7 @@ async fn identify(
             );
         }
         let peers = data_dir.peers();
-        refuse_copy(&identity, &peers, &registration.peer_address, seams).await?;
+        copies::note_address(data_dir, identity.node_id, &registration.peer_address);
         return Ok((identity, peers));
     }
     let instance = data_dir.instance(random.random())?;
@@ -496,23 +505,8 @@ async fn identify(
     // Also lowers it: a stamp left from another cluster would finalize this one.
     data_format::write(data_dir.path(), format)?;
     data_dir.set_identity(&identity)?;
+    copies::note_address(data_dir, identity.node_id, &registration.peer_address);
     Ok((identity, peers))
-}
-
-/// Looks whether this node runs already where it was last known to be, if that is not its present address.
-async fn refuse_copy(
-    identity: &Identity,
-    peers: &[(NodeId, String)],
-    own_address: &str,
-    seams: &Seams,
-) -> Result<(), NodeError> {
-    let known = peers.iter().find(|(node, _)| *node == identity.node_id);
-    if let Some((node, address)) = known.filter(|(_, address)| address != own_address)
-        && runs_at(identity, address, seams).await
-    {
-        return Err(NodeError::Copied { node: *node, address: address.clone() });
-    }
-    Ok(())
 }
 
 /// The last node that had this one's address: this one took its place without what it held.
@@ -525,6 +519,7 @@ fn former_at(peers: &[(NodeId, String)], own: NodeId, address: &str) -> Option<N
 /// from the log, which takes a leader, which takes knowing where the others are.
 async fn remember_peers(
     mut catalog: watch::Receiver<Arc<CatalogState>>,
+    history: Vec<(NodeId, String)>,
     data_dir: Weak<DataDir>,
     offload: Arc<dyn Offload>,
 ) {
@@ -536,7 +531,7 @@ async fn remember_peers(
         };
         if !peers.is_empty() && peers != written {
             let Some(data_dir) = data_dir.upgrade() else { return };
-            let hints = peers.clone();
+            let hints = [peers.as_slice(), &history].concat();
             let (done, result) = oneshot::channel();
             offload.spawn(Box::new(move || drop(done.send(data_dir.set_peers(&hints))))).await;
             match result.await {

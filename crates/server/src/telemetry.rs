@@ -385,7 +385,10 @@ fn describe() {
     );
     gauge!(name::OPERATORS, "Changes of shards that are under way, as this node knows");
     counter!(name::SWEPT_TOTAL, "Rows erased by sweeps");
-    gauge!(name::DISK_FREE_BYTES, "Bytes that this node may still write");
+    gauge!(
+        name::DISK_FREE_BYTES,
+        "Bytes that this node may still write, with the maps that it only keeps for removed replicas"
+    );
     gauge!(name::DISK_USED_BYTES, "Bytes of the data directory, the ballast aside");
     gauge!(name::DISK_BALLAST_BYTES, "Bytes that removing the ballast gives back");
     gauge!(name::DISK_STATE, "How full the disk is: 0 normal, 1 almost full, 2 full");

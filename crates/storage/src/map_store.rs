@@ -107,6 +107,10 @@ pub struct FileUse {
     pub in_state: bool,
     /// A snapshot names it, or cannot be read and so may name it.
     pub in_snapshot: bool,
+    /// A replica on this node cannot be opened, so nobody knows which files it names.
+    pub has_unopened_replica: bool,
+    /// Its row has left this node without a delete, so its shard may still need it.
+    pub is_kept: bool,
     /// A checkpoint has followed the scan of the state, so no crash brings a deleted row back.
     pub is_checkpointed: bool,
 }
@@ -116,8 +120,10 @@ pub struct FileUse {
 pub enum Fate {
     /// An anchor has this map.
     Live,
-    /// No anchor has it, but it is still needed.
+    /// No anchor here has it, but it is still needed.
     Retained,
+    /// It stays for its shard's sake, and its space can be had at any time.
+    Kept,
     /// It may go.
     Removed,
 }
@@ -127,7 +133,11 @@ pub enum Fate {
 pub fn fate(found: FileUse, was_pinned: bool) -> Fate {
     if found.in_state {
         Fate::Live
-    } else if found.in_snapshot || was_pinned || !found.is_checkpointed {
+    } else if found.in_snapshot || found.has_unopened_replica {
+        Fate::Retained
+    } else if found.is_kept {
+        Fate::Kept
+    } else if was_pinned || !found.is_checkpointed {
         Fate::Retained
     } else {
         Fate::Removed
@@ -152,16 +162,21 @@ struct Index {
     has_unpinned: bool,
 }
 
+/// The names in a store's directory, which need not exist.
+fn list(fs: &dyn FileSystem, dir: &Path) -> io::Result<Vec<String>> {
+    match fs.list(dir) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed,
+    }
+}
+
 impl MapStore {
     /// Lists the files, and removes unfinished ones. Reads no map.
     ///
     /// # Errors
     /// If the directory exists and cannot be used.
     pub fn open(fs: Arc<dyn FileSystem>, dir: &Path) -> io::Result<Arc<Self>> {
-        let names = match fs.list(dir) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            listed => listed?,
-        };
+        let names = list(&*fs, dir)?;
         let mut index = Index::default();
         for name in &names {
             match MapHash::parse(name) {
@@ -190,6 +205,41 @@ impl MapStore {
     /// Whether it has no file.
     pub fn is_empty(&self) -> bool {
         self.index.lock().files.is_empty()
+    }
+
+    /// All files, in order.
+    pub fn files(&self) -> Vec<MapHash> {
+        self.index.lock().files.keys().copied().collect()
+    }
+
+    /// The length of a file, which is not read.
+    ///
+    /// # Errors
+    /// If it cannot be opened.
+    pub fn length(&self, hash: MapHash) -> io::Result<u64> {
+        self.fs.open(&self.dir.join(hash.to_string()))?.length()
+    }
+
+    /// Forgets the files that somebody else has removed, and returns their number. Reads no map.
+    ///
+    /// # Errors
+    /// If the directory exists and cannot be listed.
+    pub fn forget_missing(&self) -> io::Result<usize> {
+        let mut missing = self.files();
+        if missing.is_empty() {
+            return Ok(0);
+        }
+        let names = list(&*self.fs, &self.dir)?;
+        // The names are sorted, and so are their hashes.
+        let listed = Vec::from_iter(names.iter().filter_map(|name| MapHash::parse(name)));
+        missing.retain(|hash| listed.binary_search(hash).is_err());
+        // A listing may miss a file that is being replaced, and a collection removes some itself.
+        missing.retain(|hash| {
+            let mut index = self.index.lock();
+            self.length(*hash).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+                && index.files.remove(hash).is_some()
+        });
+        Ok(missing.len())
     }
 
     /// Reads a map.

@@ -169,8 +169,13 @@ impl Host {
                 let _opening = self.inner.opening.lock().await;
                 let is_removed =
                     self.catalog().borrow().removed_shards.contains(&descriptor.shard_id);
-                if is_missing() && !is_removed && self.may_begin(descriptor)? {
+                if !is_missing() || is_removed {
+                    continue;
+                }
+                if self.may_begin(descriptor)? {
                     self.found(descriptor, own.replica_id).await?;
+                } else {
+                    self.give_up_without_beginning(descriptor, own.replica_id)?;
                 }
             } else if is_missing() {
                 let _changing = self.inner.changing.lock().await;
@@ -592,11 +597,12 @@ impl Host {
         range: KeyRange,
         mut turn: Option<BulkTurn>,
     ) -> Result<(), StateError> {
-        let state = self.parts().seams.state.clone();
+        let (state, maps) = (self.parts().seams.state.clone(), self.parts().maps.clone());
         let (done, cleared) = tokio::sync::oneshot::channel();
         let mut clear = move || {
             let mut rows = 0;
             if !range.is_empty() {
+                maps.keep_files(shard, range, KeyRange::EMPTY)?;
                 state.commit(Batch { rows: vec![(keys::installing(shard), Some(vec![1]))] })?;
                 state.checkpoint()?;
                 let (start, end) = keys::records(range);

@@ -20,6 +20,11 @@ use crate::replica::stored_state::Standing;
 use crate::state_machine::pending_splits::{self, Birth};
 use crate::state_machine::snapshot::ROOM_PAUSE;
 
+/// Why a replica without a snapshot is lost, and the remedy.
+const NO_SNAPSHOT: &str = "its snapshot file is missing from `snapshots` in the data directory. If the \
+    shard has a quorum without it, it is rebuilt. Otherwise stop the node and put back the folders \
+    `snapshots` and `state`, or restore a backup";
+
 /// A replica that has a file, when its node starts.
 struct Found {
     group: GroupId,
@@ -411,8 +416,9 @@ impl Host {
         Ok(())
     }
 
-    /// Gives up on a split's child that has a log, and nothing here that the log begins with or that
-    /// could make it again: it went down with its parent before it had a file, and the parent is gone.
+    /// Gives up on a replica that has a log or rows, and no snapshot or anything else that could make it
+    /// again. Somebody has removed its file, or it is a split's child that went down with its parent before
+    /// it had one.
     pub(super) fn give_up_without_beginning(
         &self,
         descriptor: &ShardDescriptor,
@@ -429,14 +435,17 @@ impl Host {
             || self.is_taken_by(descriptor, |other| other.supersedes(descriptor));
         let is_own = card.is_none_or(|card| !card.is_gone && card.replica_id == own.0);
         let is_known = self.inner.broken.lock().contains_key(&shard);
-        if may_come || has_ended || !is_own || is_known || !self.lacks_beginning(group)? {
+        if may_come || has_ended || !is_own || is_known {
             return Ok(());
         }
-        self.give_up_on(
-            descriptor,
-            own,
-            "it has a log and nothing that the log begins with".to_owned(),
-        )
+        let seams = &self.parts().seams;
+        let has_only_rows = seams.state.get(&keys::header(shard))?.is_some()
+            && !self.is_clearing(shard)
+            && seams.snapshots.latest(group).map_err(damaged)?.is_none();
+        if !has_only_rows && !self.lacks_beginning(group)? {
+            return Ok(());
+        }
+        self.give_up_on(descriptor, own, NO_SNAPSHOT.to_owned())
     }
 
     fn lacks_beginning(&self, group: GroupId) -> Result<bool, StateError> {
@@ -656,7 +665,6 @@ impl Host {
         let (shard, group) = (descriptor.shard_id, pending_splits::group_of(descriptor));
         let seams = &self.parts().seams;
         if self.lacks_beginning(group)? {
-            tracing::warn!(%shard, "cannot open a replica: its log has no initial snapshot");
             return Ok(false);
         }
         let is_known = self.replica(shard).is_some()

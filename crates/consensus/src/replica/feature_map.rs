@@ -21,6 +21,14 @@ impl Replica {
         self.state().bytes.saturating_sub(self.shared.map_file_bytes.load(Ordering::Relaxed))
     }
 
+    /// The bytes of the maps that it has fetched for its initial snapshot; 0 once that is loaded.
+    pub fn incoming_map_bytes(&self) -> u64 {
+        if self.has_begun() {
+            return 0;
+        }
+        self.shared.maps.incoming.lock().get(&self.group).map_or(0, |it| it.fetched_bytes)
+    }
+
     /// A stored anchor, visible or not, and its feature map, as they were at one moment.
     ///
     /// # Errors

@@ -1,11 +1,13 @@
-//! Fetches feature maps from other replicas by their hashes: those of an incoming snapshot, and those
+//! Fetches feature maps from other nodes by their hashes: those of an incoming snapshot, and those
 //! whose files are damaged.
 //!
 //! The response to a call is the map's content, nothing if the peer has no intact file, or the text of
 //! an error.
 
+use std::future::ready;
 use std::time::Duration;
 
+use anchorhold_model::catalog::{CatalogState, ClassKind, NodeRecord, NodeState};
 use anchorhold_model::{NodeId, ShardDescriptor};
 use anchorhold_storage::map_store::{MapHash, MapPins, MapRef};
 use bytes::Bytes;
@@ -15,6 +17,7 @@ use tokio::time::Instant;
 use super::{NodeParts, Replica};
 use crate::format::wire::{self, WireError};
 use crate::health::liveness::Verdict;
+use crate::state_machine::maps::IncomingMaps;
 use crate::transport::CallKind;
 
 /// The largest map at under 5 kB/s. A call to a node that has failed ends far sooner.
@@ -70,27 +73,53 @@ impl MapFetch<'_> {
             files.iter().for_each(|file| pins.add(file.hash));
             pins
         });
-        maps.incoming.lock().insert(group, (Instant::now(), resumed));
+        {
+            let mut incoming = maps.incoming.lock();
+            let stored = files.iter().filter(|file| self.is_fetched(file.hash));
+            let fetched_bytes = stored.map(|file| u64::from(file.bytes)).sum();
+            let time = Instant::now();
+            incoming.insert(group, IncomingMaps { time, fetched_bytes, _pins: resumed });
+        }
         let fetches = stream::iter(files).map(|file| async move {
             if self.0.is_stopped() || !self.0.takes_entries() {
                 return Err("the replica has stopped, or its disk is full".to_owned());
             }
-            if !maps.store.contains(file.hash) {
+            let mut fetched_bytes = 0;
+            if !self.has_intact(file) {
                 let others = self.others(shard).filter(|node| {
                     *node != sender && self.0.peers.verdict(*node) != Verdict::Silent
                 });
                 let nodes = std::iter::once(sender).chain(others).collect();
-                self.ask_in_turn(nodes, file).await?;
+                if self.ask_in_turn(nodes, file).await? {
+                    fetched_bytes = file.bytes.into();
+                }
             }
             *self.0.last_chunk_time.lock() = Some(self.0.seams.clock.monotonic());
-            maps.incoming.lock().entry(group).and_modify(|(time, _)| *time = Instant::now());
+            if let Some(incoming) = maps.incoming.lock().get_mut(&group) {
+                incoming.time = Instant::now();
+                incoming.fetched_bytes += fetched_bytes;
+            }
             Ok(())
         });
         fetches.buffer_unordered(FETCHES_MAX).try_collect::<()>().await?;
         Ok(pins)
     }
 
-    /// Replaces a damaged file. Returns `false` if no replica has the map.
+    /// Whether a file is here, and not as a kept one, which counts as free space.
+    fn is_fetched(self, hash: MapHash) -> bool {
+        let maps = &self.0.shared.maps;
+        maps.store.contains(hash) && !maps.kept.contains(hash)
+    }
+
+    /// Whether a map need not be fetched. No scrub reads a kept file, so it is verified now.
+    fn has_intact(self, file: MapRef) -> bool {
+        let store = &self.0.shared.maps.store;
+        self.is_fetched(file.hash)
+            || store.contains(file.hash)
+                && matches!(self.0.seams.offload.blocking(|| store.read(&file)), Ok(Some(_)))
+    }
+
+    /// Replaces a damaged file. Returns `false` if no node has the map.
     pub(crate) async fn repair(self, file: MapRef) -> Result<bool, String> {
         let maps = &self.0.shared.maps;
         let read = self.0.seams.offload.blocking(|| maps.store.read(&file));
@@ -98,15 +127,18 @@ impl MapFetch<'_> {
             // An operator may have copied it there, without a sync.
             Some(content) => self.store(file, &content).map(|()| true)?,
             None => {
-                let (down, up): (Vec<_>, Vec<_>) = self
-                    .others(&self.0.state().descriptor)
-                    .partition(|node| self.0.peers.is_lost(*node));
-                match (self.ask_in_turn(up, file).await?, down.first()) {
-                    (false, Some(node)) => {
+                let shard = &self.0.state().descriptor;
+                let (down, up): (Vec<_>, Vec<_>) =
+                    self.others(shard).partition(|node| self.0.peers.is_lost(*node));
+                let asked = self.ask_in_turn(up, file).await;
+                let is_found = asked == Ok(true) || self.ask_non_members(shard, file).await;
+                if !is_found {
+                    asked?;
+                    if let Some(node) = down.first() {
                         return Err(format!("node {node} may have the map, and is down"));
                     }
-                    (is_found, _) => is_found,
                 }
+                is_found
             }
         };
         maps.damaged.lock().entry(file.hash).and_modify(|map| map.is_lost = !is_repaired);
@@ -116,6 +148,15 @@ impl MapFetch<'_> {
     fn others(self, shard: &ShardDescriptor) -> impl Iterator<Item = NodeId> {
         let own = self.0.replica_id;
         shard.replicas.iter().filter(move |it| it.replica_id != own).map(|it| it.node_id)
+    }
+
+    /// Returns whether a node outside the shard had the map: a former member keeps it for a while, and
+    /// another shard may share it. One that fails to answer counts as lacking it.
+    async fn ask_non_members(self, shard: &ShardDescriptor, file: MapRef) -> bool {
+        let mut nodes = non_members(&self.0.catalog.borrow(), shard);
+        nodes.retain(|node| !self.0.peers.is_lost(*node));
+        let asked = stream::iter(nodes).map(|node| self.ask(node, file));
+        asked.buffer_unordered(FETCHES_MAX).any(|answer| ready(answer == Ok(true))).await
     }
 
     /// Returns `false` if all nodes have answered that they lack the map.
@@ -151,5 +192,54 @@ impl MapFetch<'_> {
         let maps = &self.0.shared.maps;
         let write = || maps.write(&mut maps.store.pins(), file.hash, content);
         self.0.seams.offload.blocking(write).map_err(|error| format!("cannot store a map: {error}"))
+    }
+}
+
+/// The nodes that have no replica of a shard, and may learn of its maps.
+fn non_members(catalog: &CatalogState, shard: &ShardDescriptor) -> Vec<NodeId> {
+    let Some(class) = catalog.classes.get(&shard.class) else { return Vec::new() };
+    let may_ask = |node: &&NodeRecord| {
+        let is_abroad = matches!(&class.kind,
+            ClassKind::Pinned { residency } if !residency.contains(&node.region));
+        !is_abroad && node.state != NodeState::Removed && shard.replica_on(node.node_id).is_none()
+    };
+    catalog.nodes.values().filter(may_ask).map(|node| node.node_id).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_model::catalog::{CatalogChange, ClassRecord, DEFAULT_CLASS, Wish};
+    use anchorhold_model::{KeyRange, ShardId};
+
+    use super::*;
+
+    #[test]
+    fn a_pinned_shard_asks_no_other_region_for_a_map() {
+        let mut catalog = CatalogState::default();
+        for (node, region) in [(1, "north"), (2, "north"), (3, "south")] {
+            catalog.absorb(&CatalogChange::Node(NodeRecord {
+                node_id: NodeId(node),
+                instance: node.into(),
+                region: region.to_owned(),
+                zone: String::new(),
+                peer_address: String::new(),
+                client_address: String::new(),
+                version: String::new(),
+                state: NodeState::Up,
+                wish: Wish::Serve,
+                maintenance_until: None,
+            }));
+        }
+        let shard = ShardDescriptor::found(ShardId(1), KeyRange::FULL, DEFAULT_CLASS, &[NodeId(1)]);
+        let pinned = ClassKind::Pinned { residency: ["north".to_owned()].into() };
+        for (kind, asked) in
+            [(ClassKind::Zonal, &[NodeId(2), NodeId(3)][..]), (pinned, &[NodeId(2)])]
+        {
+            let (class_id, name) = (DEFAULT_CLASS, String::new());
+            let class =
+                ClassRecord { class_id, name, kind, home: None, account_next: 1, account_end: 2 };
+            catalog.absorb(&CatalogChange::Class(class));
+            assert_eq!(non_members(&catalog, &shard), asked);
+        }
     }
 }

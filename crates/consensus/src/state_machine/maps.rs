@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use anchorhold_model::{AnchorId, FeatureMap, row};
+use anchorhold_model::{AnchorId, FeatureMap, KeyRange, ShardId, row};
 use anchorhold_storage::map_store::{MapHash, MapPins, MapRef, MapStore};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotError, SnapshotStore};
 use anchorhold_storage::{Batch, GroupId, StateError, StateLayer, StateStore};
@@ -25,6 +25,7 @@ use crate::format::map_row::{self, Reference};
 use crate::format::{damaged, keys};
 #[cfg(debug_assertions)]
 use crate::hooks::{Hooks, Mutant};
+use crate::state_machine::kept_maps::KeptMaps;
 
 /// See the module.
 pub(crate) struct Maps {
@@ -37,12 +38,25 @@ pub(crate) struct Maps {
     pub(crate) has_changed: AtomicBool,
     pub(crate) damaged: Mutex<BTreeMap<MapHash, DamagedMap>>,
     pub(crate) damage_found: Notify,
-    /// The maps of each group's last incoming snapshot, and when one of them last arrived.
-    pub(crate) incoming: Mutex<BTreeMap<GroupId, (Instant, MapPins)>>,
+    /// Whether somebody else has removed files since the last collection began.
+    pub(crate) has_lost_files: AtomicBool,
+    /// Whether the last collection removed nothing, because a replica could not be opened.
+    pub(crate) was_held: AtomicBool,
+    pub(crate) incoming: Mutex<BTreeMap<GroupId, IncomingMaps>>,
+    pub(crate) kept: KeptMaps,
     /// Held by a collection. What the snapshot files name, so that each is read once.
     pub(crate) collection: tokio::sync::Mutex<BTreeMap<SnapshotDigest, Vec<MapRef>>>,
     #[cfg(debug_assertions)]
     pub(crate) hooks: Hooks,
+}
+
+/// The maps of a group's last incoming snapshot.
+pub(crate) struct IncomingMaps {
+    /// When one of them last arrived.
+    pub(crate) time: Instant,
+    /// The bytes of those that were fetched, also by earlier transfers.
+    pub(crate) fetched_bytes: u64,
+    pub(crate) _pins: MapPins,
 }
 
 /// A map that a row names, and whose file is damaged or missing.
@@ -86,14 +100,18 @@ impl Maps {
         snapshots: &SnapshotStore,
         is_enabled: Box<dyn Fn() -> bool + Send + Sync>,
     ) -> Result<Self, StateError> {
+        let store = snapshots.open_map_store().map_err(StateError::Io)?;
         Ok(Self {
-            store: snapshots.open_map_store().map_err(StateError::Io)?,
+            kept: KeptMaps::new(store.files()),
+            store,
             inner,
             is_enabled,
             rows: RwLock::default(),
             has_changed: true.into(),
             damaged: Mutex::default(),
             damage_found: Notify::new(),
+            has_lost_files: false.into(),
+            was_held: false.into(),
             incoming: Mutex::default(),
             collection: tokio::sync::Mutex::default(),
             #[cfg(debug_assertions)]
@@ -141,6 +159,22 @@ impl Maps {
             self.damage_found.notify_one();
         }
         is_new
+    }
+
+    /// Keeps the files of a shard's rows in `range`, but for those in `except`. The rows are about to be
+    /// removed, although their anchors are not deleted.
+    pub(crate) fn keep_files(
+        &self,
+        shard: ShardId,
+        range: KeyRange,
+        except: KeyRange,
+    ) -> Result<(), StateError> {
+        if !self.store.is_empty() && !range.is_empty() && !except.contains_range(&range) {
+            let mut rows = map_row::scan(&*self.inner, range)?.references;
+            rows.retain(|(anchor, _)| !except.contains_id(*anchor));
+            self.kept.keep(shard, rows, Instant::now());
+        }
+        Ok(())
     }
 
     /// Pins the maps that a snapshot file names.
@@ -205,6 +239,9 @@ impl StateLayer for Maps {
                 && self.write(&mut pins, reference.file.hash, content).is_ok()
             {
                 *value = reference.encode();
+            }
+            if let Some(reference) = Reference::parse(value) {
+                self.kept.reuse(reference.file, Instant::now());
             }
         }
         let _shared = self.rows.read();

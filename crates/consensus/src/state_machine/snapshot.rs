@@ -490,10 +490,15 @@ pub(crate) fn load(
     };
     state.commit(Batch { rows: vec![(mark.clone(), Some(vec![1]))] })?;
     state.checkpoint()?;
+    let range = content.shard.as_ref().map_or(KeyRange::EMPTY, |shard| shard.descriptor.range);
+    // The file says nothing of the keys that a missed split has given away, and a first file of none.
+    let replaced = if file.header.position.is_some() { range } else { KeyRange::EMPTY };
     if let Some(old) = &shared.header.load().shard {
+        shared.maps.keep_files(shared.shard_id, old.descriptor.range, replaced)?;
         let (start, end) = keys::records(old.descriptor.range);
         clear_range(state, &start[..]..&end[..], &mut after_piece)?;
     }
+    shared.maps.keep_files(shared.shard_id, range, replaced)?;
     let (start, end) = content_bounds(shared.shard_id, content.shard.as_ref());
     clear_range(state, &start[..]..&end[..], &mut after_piece)?;
 

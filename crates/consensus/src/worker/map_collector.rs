@@ -13,6 +13,7 @@ use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_storage::map_store::{Fate, FileUse, MapHash, MapRef};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile};
 use anchorhold_storage::{DiskState, GroupId, StateError, StateStore};
+use tokio::time::Instant;
 
 use crate::format::keys::CATALOG_GROUP;
 use crate::format::map_row::{self, INLINE_BYTES_MAX, MapRows};
@@ -23,6 +24,7 @@ use crate::replica::Replica;
 use crate::seams::BoxFuture;
 use crate::state_machine::maps::named_by;
 use crate::worker::log_compaction::is_catching_up;
+use crate::worker::map_retention::MapRetention;
 
 /// While the disk has room, a scan of the state is followed by a pause that is so many times as long.
 const PAUSE_FACTOR: u32 = 50;
@@ -37,21 +39,31 @@ const RESUME_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 const RESERVE_BYTES_MAX: u64 = 16 << 20;
 
 /// The maps that a node had deleted at some moment, and whose files are still there.
-pub struct MapPurge(BTreeSet<MapHash>);
+pub struct MapPurge {
+    files: BTreeSet<MapHash>,
+    begun: Instant,
+}
 
 impl MapPurge {
     /// Finds the files that no row names now. Gives an error if the disk cannot be used.
     pub fn begin(host: &Host) -> BoxFuture<'_, Result<Self, StateError>> {
-        Box::pin(async move { Ok(Self(collect(host, &BTreeSet::new()).await?.retained)) })
+        Box::pin(async move {
+            let begun = Instant::now();
+            Ok(Self { files: collect(host, &BTreeSet::new()).await?.retained, begun })
+        })
     }
 
-    /// Removes those files. Waits for as long as a backup or a transfer reads one of them.
+    /// Removes those files. Waits for as long as a backup or a transfer reads one of them. A kept file
+    /// stays if its shard confirms that the map was not deleted.
     pub fn finish(mut self, host: &Host) -> BoxFuture<'_, Result<(), StateError>> {
         Box::pin(async move {
-            while !self.0.is_empty() {
-                let done = collect(host, &self.0).await?;
-                self.0.retain(|hash| done.retained.contains(hash));
-                if !self.0.is_empty() {
+            let kept = &host.parts().maps.kept;
+            while !self.files.is_empty() {
+                let done = collect(host, &self.files).await?;
+                self.files.retain(|hash| {
+                    done.retained.contains(hash) && !kept.is_confirmed_since(*hash, self.begun)
+                });
+                if !self.files.is_empty() {
                     tokio::time::sleep(done.pause.max(interval(host))).await;
                 }
             }
@@ -71,15 +83,21 @@ pub(crate) async fn run(host: Host) {
     let (mut last, mut paths, mut is_failing) = (Collected::default(), None, false);
     loop {
         tokio::time::sleep(interval(&host)).await;
-        maps.incoming.lock().retain(|group, (arrived, _)| {
-            arrived.elapsed() < RESUME_TIMEOUT && host.replica_of_group(*group).is_some()
+        maps.incoming.lock().retain(|group, incoming| {
+            incoming.time.elapsed() < RESUME_TIMEOUT && host.replica_of_group(*group).is_some()
         });
+        MapRetention(&host).expire();
+        // Space may be needed, and the status must show missing files.
+        let is_urgent =
+            maps.kept.take_released() | maps.has_lost_files.swap(false, Ordering::SeqCst);
         last.pause = last.pause.saturating_sub(interval(&host));
         let may_wait = last.inline.is_empty() && host.fitness_report().disk == DiskState::Normal;
-        if !maps.is_enabled() || may_wait && !last.pause.is_zero() {
+        if !maps.is_enabled() || !is_urgent && may_wait && !last.pause.is_zero() {
             continue;
         }
         let is_due = maps.has_changed.swap(false, Ordering::SeqCst)
+            || is_urgent
+            || maps.was_held.load(Ordering::SeqCst) && !MapRetention(&host).has_unopened_replica()
             || is_failing
             || maps.store.has_unpinned()
             || !last.retained.is_empty() && paths != snapshot_paths();
@@ -120,11 +138,14 @@ async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, S
     }
     let mut named = maps.collection.lock().await;
     let (files, begun) = (maps.store.begin_collection(), seams.clock.monotonic());
+    let has_unopened_replica = MapRetention(host).has_unopened_replica();
+    maps.was_held.store(has_unopened_replica, Ordering::SeqCst);
     let StateMaps { live, inline } = seams.offload.blocking(|| StateMaps::scan(host))?;
     let pause = (seams.clock.monotonic().saturating_sub(begun) * PAUSE_FACTOR).min(PAUSE_MAX);
     replace_inline_snapshots(host).await;
     if files.iter().all(|hash| live.contains_key(hash)) {
         named.clear();
+        maps.kept.set_bytes(0);
         return Ok(Collected { retained: BTreeSet::new(), inline, pause });
     }
     let (snapshots, is_complete) = read_snapshots(host, &mut named).await;
@@ -138,6 +159,9 @@ async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, S
         let found = |hash: &MapHash| FileUse {
             in_state: live.contains_key(hash),
             in_snapshot: !is_complete || in_snapshots.contains(hash),
+            has_unopened_replica,
+            // After the scan: a file is kept before its row goes.
+            is_kept: maps.kept.contains(*hash),
             is_checkpointed: false,
         };
         sweep(host, files.iter().map(|hash| (*hash, found(hash))).collect())
@@ -190,19 +214,23 @@ fn sweep(host: &Host, files: Vec<(MapHash, FileUse)>) -> Result<BTreeSet<MapHash
         result => result.map(|()| true)?,
     };
     maps.has_changed.fetch_or(!is_checkpointed, Ordering::SeqCst);
-    let (mut retained, mut has_removed) = (BTreeSet::new(), false);
+    let (mut retained, mut kept_bytes, mut has_removed) = (BTreeSet::new(), 0, false);
     for (hash, found) in files {
         let in_snapshot = found.in_snapshot;
         #[cfg(debug_assertions)]
         let in_snapshot = in_snapshot && !maps.hooks.has(Mutant::MapRemovedEarly);
-        let in_state = found.in_state;
-        let found = FileUse { in_state, in_snapshot, is_checkpointed };
+        let found = FileUse { in_snapshot, is_checkpointed, ..found };
         match maps.store.collect(hash, found).map_err(StateError::Io)? {
             Fate::Live => {}
             Fate::Retained => retained.extend([hash]),
+            Fate::Kept => {
+                retained.extend([hash]);
+                kept_bytes += maps.kept.length(hash, || maps.store.length(hash).unwrap_or(0));
+            }
             Fate::Removed => has_removed = true,
         }
     }
+    maps.kept.set_bytes(kept_bytes);
     if has_removed {
         maps.store.sync().map_err(StateError::Io)?;
     }
@@ -229,6 +257,7 @@ impl StateMaps {
             replica.shared().map_file_bytes.store(bytes, Ordering::Relaxed);
         }
         let live: BTreeMap<_, _> = rows.iter().map(|(id, file)| (file.hash, *id)).collect();
+        maps.kept.forget_orphans(|hash| live.contains_key(hash));
         maps.damaged.lock().retain(|hash, map| live.get(hash).map(|id| map.anchor = *id).is_some());
         for (anchor, file) in rows.iter().filter(|(_, file)| !maps.store.contains(file.hash)) {
             maps.note_damage(*anchor, *file);

@@ -45,8 +45,8 @@ impl MapRepair<'_> {
         }
     }
 
-    /// Fetches one of a replica's maps at once. Gives `false` if no replica has it, and an error if one
-    /// that may have it does not answer.
+    /// Fetches one of a replica's maps at once. Gives `false` if no node has it, and an error if a
+    /// member that may have it does not answer.
     pub fn fetch(replica: &Replica, file: MapRef) -> BoxFuture<'_, Result<bool, String>> {
         Box::pin(MapFetch(replica).repair(file))
     }

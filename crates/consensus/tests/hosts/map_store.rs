@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anchorhold_consensus::{
-    ConsensusConfig, LogPurge, MapPurge, MapRepair, MemberChange, PointInTimeView,
+    ConsensusConfig, LogPurge, MapPurge, MapRepair, MapRetention, MemberChange, PointInTimeView,
 };
 use anchorhold_model::{
     AnchorId, Command, FeatureMap, KeyRange, OperationId, Outcome, ReplicaId, RequestId, ShardId,
@@ -198,17 +198,61 @@ async fn an_interrupted_transfer_stores_no_map_twice() {
     assert_eq!(calls("rename \"/maps/"), usize::from(MAPS));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_files_of_a_removed_replica_go() {
+/// A second node has had a replica of the first one's shard, and counts its files as free space.
+async fn with_removed_replica() -> (TestCluster, ShardId) {
     let mut cluster = TestCluster::start_with(1, config()).await;
     let shard = fill(&cluster).await;
     let new = cluster.add_node(HOME, 0).await;
     add_learner(&cluster, shard, new).await;
-    assert_readable(&cluster.nodes[new], 0..MAPS).await;
-    assert_eq!(file_count(&cluster.nodes[new]), usize::from(MAPS));
-    let node = cluster.nodes[new].identity.node_id;
-    change(&cluster, shard, &MemberChange::RemoveLearner { node }).await;
-    wait_for_files(&cluster.nodes[new], 0).await;
+    let former = &cluster.nodes[new];
+    assert_readable(former, 0..MAPS).await;
+    change(&cluster, shard, &MemberChange::RemoveLearner { node: former.identity.node_id }).await;
+    let (kept, bytes) = (MapRetention(former.host()).kept(), MAP_BYTES as u64 * u64::from(MAPS));
+    eventually("the files are kept", || (kept.bytes() == bytes).then_some(())).await;
+    assert_eq!(file_count(former), usize::from(MAPS));
+    (cluster, shard)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_files_of_a_removed_replica_go_when_the_disk_is_almost_full() {
+    let (cluster, _) = with_removed_replica().await;
+    cluster.nodes[1].host().set_disk_state(DiskState::AlmostFull, MAP_BYTES as u64);
+    wait_for_files(&cluster.nodes[1], 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repair_finds_the_last_copy_of_a_map_on_a_former_member() {
+    let (cluster, _) = with_removed_replica().await;
+    cluster.nodes[0].disk.files().flip(&path(1), 100, 1).unwrap();
+    assert_readable(&cluster.nodes[0], 0..MAPS).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_returns_fetches_only_the_kept_files_that_are_damaged() {
+    let (cluster, shard) = with_removed_replica().await;
+    let (former, fs) = (&cluster.nodes[1], cluster.nodes[1].disk.files());
+    fs.flip(&path(1), 100, 1).unwrap();
+    fs.keep_trace();
+    let (node, replica_id) = (former.identity.node_id, ReplicaId(1 << 48 | 32));
+    change(&cluster, shard, &MemberChange::AddLearner { node, replica_id }).await;
+    assert!(fs.bytes(&path(1)).unwrap() == vec![2; MAP_BYTES]);
+    assert_readable(former, 0..MAPS).await;
+    assert_eq!(fs.trace().iter().filter(|call| call.starts_with("rename \"/maps/")).count(), 1);
+    // They are ordinary files again.
+    for item in 0..MAPS {
+        delete(&cluster, item).await;
+    }
+    wait_for_files(former, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_down_and_no_member_does_not_keep_a_map_from_being_lost() {
+    let (mut cluster, _) = with_removed_replica().await;
+    cluster.nodes[1].crash(false).await;
+    let host = cluster.nodes[0].host();
+    cluster.nodes[0].disk.files().flip(&path(1), 100, 1).unwrap();
+    assert!(MapRepair(host).verify(id(1)).is_err());
+    eventually("the map is lost", || MapRepair(host).damaged().pop().filter(|it| it.is_lost)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,7 +15,12 @@ pub(super) fn describe(maps: &[DamagedMap]) -> Vec<String> {
         )
     }));
     if NAMED_MAX < lost_count {
-        lines.push(format!("{lost_count} feature maps are lost in all"));
+        // First, because the status shows only so many lines.
+        let all = format!(
+            "{lost_count} feature maps are lost in all: for each account, run `anchorhold backup \
+             restore LOCATION --account NAME --maps-only`"
+        );
+        lines.insert(0, all);
     }
     if lost_count < maps.len() {
         let count = maps.len() - lost_count;

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anchorhold_consensus::{BrokenReplica, FORMAT_7, MapRepair, Replica, Role};
+use anchorhold_consensus::{BrokenReplica, FORMAT_7, MapRepair, MapRetention, Replica, Role};
 use anchorhold_model::ShardId;
 use anchorhold_model::ShardState;
 
@@ -41,16 +41,17 @@ impl Core {
             lines.push(failure.message);
         }
         let maps = super::damaged_maps::describe(&MapRepair(&self.host).damaged());
+        let kept_bytes = MapRetention(&self.host).kept().bytes();
         let report = NodeReport {
             node: self.place.node,
             started: self.started,
-            disk_bytes: self.disk.used_bytes(),
-            disk_bytes_free: self.disk.free_bytes(),
+            disk_bytes: self.disk.used_bytes().saturating_sub(kept_bytes),
+            disk_bytes_free: self.disk.free_bytes().saturating_add(kept_bytes),
             ballast_bytes: self.disk.ballast_bytes(),
             disk: fitness.disk.number(),
             troubles: fitness.troubles,
             clock_offset_ms: fitness.clock_offset_ms,
-            damage: [self.damage.lock().clone(), maps].concat(),
+            damage: [self.damage.lock().clone(), self.missing_files.lock().clone(), maps].concat(),
             tls,
             seen: self.seen.lock().clone(),
             fsyncs: log.fsyncs,
@@ -134,7 +135,8 @@ fn report_replica(core: &Core, replica: &Replica, load: u64) -> ReplicaReport {
         matched: status.matched,
         revision: state.revision,
         anchors: state.anchors,
-        bytes: state.bytes,
+        // The disk has lost the space of the maps that have arrived so far.
+        bytes: state.bytes + replica.incoming_map_bytes(),
         descriptor: state.descriptor.clone(),
         extension: report_extension(core, replica, &state),
     }
@@ -145,7 +147,7 @@ fn report_extension(core: &Core, replica: &Replica, state: &ShardState) -> Repor
         return ReportExtension::default();
     }
     let map_bytes = match state.anchors {
-        0 => Some(0),
+        0 => Some(replica.incoming_map_bytes()),
         _ => core.indexes.shard(replica.shard_id()).and_then(|it| it.map_bytes(state.revision)),
     };
     let age_ms_max = u128::from(core.placement.operator_ms_max);

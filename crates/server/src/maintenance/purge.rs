@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anchorhold_consensus::{FORMAT_4, LogPurge, MapPurge};
+use anchorhold_consensus::{FORMAT_4, LogPurge, MapPurge, MapRetention};
 use anchorhold_model::Timestamp;
 use anchorhold_storage::{DiskState, StateError, replace_file};
 use metrics::gauge;
@@ -75,6 +75,9 @@ impl Purge {
                     last = Some(now);
                     show(now);
                 }
+                // The next round may fit once those files are gone.
+                Err(PurgeError::NoRoom(_))
+                    if MapRetention(&self.core.host).kept().release_all() => {}
                 Err(error) => self.report_and_pause(error).await,
             }
         }
@@ -110,7 +113,7 @@ impl Purge {
         self.renewal.compact().await?;
         // Last, so that a map which is still in use keeps no other deleted data.
         let removed = tokio::time::timeout(MAPS_TIMEOUT, maps.finish(&self.core.host)).await;
-        let in_use = "a backup, a transfer or a damaged snapshot keeps deleted feature maps";
+        let in_use = "a backup, a transfer or a damaged replica keeps deleted feature maps";
         removed.map_err(|_| PurgeError::Other(in_use.to_owned()))?.map_err(failed)?;
         replayed?;
         let (path, mut stored) = (self.data_dir.join(FILE), Ok(()));

@@ -5,6 +5,7 @@
 //! who it was could vote twice. The failover records are kept the same way: a node that forgets them
 //! could serve again after its region was replaced.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -15,6 +16,7 @@ use anchorhold_consensus::{FormatStore, Identity, StoredFormat};
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::Failover;
 use anchorhold_storage::fs::RealLock;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use crate::data_format;
@@ -34,7 +36,7 @@ fn create(path: &Path) -> std::io::Result<()> {
 pub struct DataDir {
     path: PathBuf,
     /// Held until the process ends or this is dropped.
-    _lock: RealLock,
+    lock: Mutex<RealLock>,
 }
 
 impl DataDir {
@@ -45,10 +47,10 @@ impl DataDir {
     pub fn open(path: &Path) -> Result<Self, DataDirError> {
         let io = |source| DataDirError::Io { path: path.to_owned(), source };
         create(path).map_err(io)?;
-        match RealLock::take(&path.join("LOCK")) {
+        match RealLock::take(&path.join(LOCK_FILE)) {
             Ok(lock) => {
                 data_format::check(path)?;
-                Ok(Self { path: path.to_owned(), _lock: lock })
+                Ok(Self { path: path.to_owned(), lock: lock.into() })
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 Err(DataDirError::InUse { path: path.to_owned() })
@@ -107,6 +109,15 @@ impl DataDir {
     /// [`DataDirError::Io`] if the disk fails; the old addresses are then still there.
     pub fn set_peers(&self, peers: &[(NodeId, String)]) -> Result<(), DataDirError> {
         self.write(PEERS_FILE, &peers)
+    }
+
+    /// The address of the node of which this directory was refused as a copy.
+    pub(super) fn original(&self) -> Result<Option<String>, DataDirError> {
+        self.read(COPY_FILE)
+    }
+
+    pub(super) fn set_original(&self, address: &str) -> Result<(), DataDirError> {
+        self.write(COPY_FILE, &address)
     }
 
     /// The region failovers that this node knows of; none if there is no such file.
@@ -193,6 +204,35 @@ impl DataDir {
         Ok(StoredFormat { version: data_format::stamp(&self.path)?, store })
     }
 
+    /// Writes the files that a start needs again, if somebody has removed them. `contents` holds what
+    /// each had at the last call.
+    pub(super) fn restore_files(
+        &self,
+        contents: &mut BTreeMap<&'static str, Vec<u8>>,
+    ) -> Result<(), DataDirError> {
+        let stamp = data_format::STAMP_FILE;
+        for name in [IDENTITY_FILE, stamp, FAILOVERS_FILE, INSTANCE_FILE, PEERS_FILE] {
+            let path = self.path.join(name);
+            let restored = match (fs::read(&path), contents.get(name)) {
+                (Ok(content), _) => {
+                    contents.insert(name, content);
+                    Ok(())
+                }
+                (Err(error), Some(content)) if error.kind() == ErrorKind::NotFound => {
+                    create_file(&self.path, name, content)
+                }
+                (Err(_), _) => Ok(()),
+            };
+            restored.map_err(|source| DataDirError::Io { path, source })?;
+        }
+        let path = self.path.join(LOCK_FILE);
+        if !path.exists() {
+            let lock = RealLock::take(&path).map_err(|source| DataDirError::Io { path, source })?;
+            *self.lock.lock() = lock;
+        }
+        Ok(())
+    }
+
     fn read<T: serde::de::DeserializeOwned>(&self, name: &str) -> Result<Option<T>, DataDirError> {
         let path = self.path.join(name);
         let text = match fs::read_to_string(&path) {
@@ -230,6 +270,25 @@ fn write<T: serde::Serialize>(directory: &Path, name: &str, value: &T) -> Result
     File::open(directory).and_then(|directory| directory.sync_all()).map_err(io)
 }
 
+/// Creates a file atomically and durably, unless a newer one has appeared meanwhile.
+fn create_file(directory: &Path, name: &str, content: &[u8]) -> std::io::Result<()> {
+    let beside = directory.join(format!("{name}.restored"));
+    let mut file = File::create(&beside)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    let linked = fs::hard_link(&beside, directory.join(name));
+    fs::remove_file(&beside)?;
+    match linked {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => return Ok(()),
+        linked => linked?,
+    }
+    tracing::error!(
+        file = name,
+        "somebody has removed a file of the data directory; wrote it again"
+    );
+    File::open(directory)?.sync_all()
+}
+
 /// Does not keep the directory locked: the host may outlive its node.
 struct StampFile(Weak<DataDir>);
 
@@ -240,10 +299,12 @@ impl FormatStore for StampFile {
     }
 }
 
+const LOCK_FILE: &str = "LOCK";
 const IDENTITY_FILE: &str = "identity";
 const INSTANCE_FILE: &str = "instance";
 const FAILOVERS_FILE: &str = "failovers";
 const PEERS_FILE: &str = "peers";
+pub(super) const COPY_FILE: &str = "refused-copy";
 const CLOCK_FILE: &str = "clock-readings";
 const ALIASES_FILE: &str = "repaired-aliases";
 const ISSUER_KEYS_FILE: &str = "issuer-keys";
@@ -309,6 +370,21 @@ mod tests {
         fs::create_dir(dir.path().join("issuer-keys.new")).unwrap();
         assert!(data.set_issuer_keys(&sets).is_err());
         assert!(data.issuer_keys().is_empty());
+    }
+
+    #[test]
+    fn a_removed_identity_and_lock_are_restored_and_a_failure_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let (data, mut contents) = (DataDir::open(dir.path()).unwrap(), BTreeMap::new());
+        data.set_identity(&identity()).unwrap();
+        data.restore_files(&mut contents).unwrap();
+        ["identity", "LOCK"].iter().for_each(|it| fs::remove_file(dir.path().join(it)).unwrap());
+        fs::create_dir(dir.path().join("identity.restored")).unwrap();
+        assert!(data.restore_files(&mut contents).is_err());
+        fs::remove_dir(dir.path().join("identity.restored")).unwrap();
+        data.restore_files(&mut contents).unwrap();
+        assert_eq!(data.identity().unwrap(), Some(identity()));
+        assert!(matches!(DataDir::open(dir.path()), Err(DataDirError::InUse { .. })));
     }
 
     #[test]

@@ -17,7 +17,7 @@ use anchorhold_storage::{GroupId, LogConfig, LogPosition, LogStore, LogWrite, Lo
 use crate::cluster::{Cluster, eventually, geo, request_id};
 
 /// A cluster that loses patience quickly.
-fn impatient(config: &mut NodeConfig) {
+pub(crate) fn impatient(config: &mut NodeConfig) {
     let placement = &mut config.placement;
     placement.interval_ms = 200;
     placement.suspect_ms = 1_500;

@@ -27,6 +27,7 @@ mod localize;
 mod evidence;
 mod locate;
 mod many_anchors;
+mod map_files;
 mod map_scrub;
 mod masks;
 mod merging;

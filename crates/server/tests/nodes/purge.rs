@@ -25,7 +25,7 @@ fn files_with(directory: &Path, text: &str) -> Vec<PathBuf> {
     found
 }
 
-fn purged_before_ms(directory: &Path) -> u64 {
+pub(crate) fn purged_before_ms(directory: &Path) -> u64 {
     std::fs::read_to_string(directory.join("purged")).map_or(0, |text| text.trim().parse().unwrap())
 }
 

@@ -1,7 +1,13 @@
 use super::*;
 use crate::fs::{Fault, MemoryFs};
 
-const UNUSED: FileUse = FileUse { in_state: false, in_snapshot: false, is_checkpointed: true };
+const UNUSED: FileUse = FileUse {
+    in_state: false,
+    in_snapshot: false,
+    has_unopened_replica: false,
+    is_kept: false,
+    is_checkpointed: true,
+};
 
 fn open(fs: &MemoryFs) -> Arc<MapStore> {
     MapStore::open(Arc::new(fs.clone()), Path::new("/maps")).unwrap()
@@ -25,9 +31,32 @@ fn a_file_goes_only_if_nothing_names_or_pins_it_and_the_state_is_durable() {
         ((false, false, true, false), Fate::Removed),
     ];
     for ((in_state, in_snapshot, is_checkpointed, was_pinned), expected) in table {
-        let found = FileUse { in_state, in_snapshot, is_checkpointed };
+        let found = FileUse { in_state, in_snapshot, is_checkpointed, ..UNUSED };
         assert_eq!(fate(found, was_pinned), expected, "{found:?}, pinned: {was_pinned}");
     }
+}
+
+#[test]
+fn a_file_stays_for_an_unopened_or_a_removed_replica_and_only_the_latter_counts_as_free() {
+    let kept = FileUse { is_kept: true, ..UNUSED };
+    assert_eq!(fate(FileUse { has_unopened_replica: true, ..UNUSED }, false), Fate::Retained);
+    assert_eq!(fate(FileUse { has_unopened_replica: true, ..kept }, false), Fate::Retained);
+    assert_eq!(fate(FileUse { in_snapshot: true, ..kept }, false), Fate::Retained);
+    assert_eq!(fate(FileUse { in_state: true, ..kept }, false), Fate::Live);
+    assert_eq!([fate(kept, false), fate(kept, true)], [Fate::Kept; 2]);
+}
+
+#[test]
+fn a_file_that_somebody_has_removed_is_forgotten() {
+    let fs = MemoryFs::new();
+    let (store, maps) = (open(&fs), [1, 2, 3].map(map));
+    for (map, content) in &maps {
+        store.pins().write(map.hash, content).unwrap();
+    }
+    assert_eq!(store.forget_missing().unwrap(), 0);
+    fs.remove(&Path::new("/maps").join(maps[1].0.hash.to_string())).unwrap();
+    assert_eq!(store.forget_missing().unwrap(), 1);
+    assert_eq!(store.files(), [maps[0].0.hash, maps[2].0.hash]);
 }
 
 #[test]

@@ -3,7 +3,10 @@
 //! A card says what a snapshot file cannot, because the file may come from another node. It is
 //! replaced as a whole and stays when the group's files are removed.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+
+use parking_lot::{Mutex, RwLock};
 
 use super::SnapshotError;
 use super::store::{SnapshotStore, group_prefix};
@@ -12,6 +15,14 @@ use crate::log_store::GroupId;
 
 /// Bytes of the checksum behind a card's content.
 const CHECKSUM_BYTES: usize = 4;
+
+/// The cards that this process has read or written, in case somebody removes their files.
+#[derive(Default)]
+pub(super) struct Cards {
+    known: Mutex<BTreeMap<GroupId, Vec<u8>>>,
+    /// Writers share it. Whoever restores a card holds it alone, and so overwrites no newer one.
+    writing: RwLock<()>,
+}
 
 impl SnapshotStore {
     /// A group's card; `None` if it never had one.
@@ -22,13 +33,16 @@ impl SnapshotStore {
         let path = self.card_path(group);
         let read = durable::read(self.fs(), &path);
         let read = read.map_err(|source| SnapshotError::Io { path: path.clone(), source })?;
-        let Some(mut content) = read else { return Ok(None) };
+        let Some(mut content) = read else {
+            return Ok(self.cards.known.lock().get(&group).cloned());
+        };
         let length = content.len().saturating_sub(CHECKSUM_BYTES);
         let checksum = content.split_off(length);
         if checksum != crc32c::crc32c(&content).to_le_bytes() {
             let reason = "the checksum of the card does not fit";
             return Err(SnapshotError::Damaged { path, offset: 0, reason });
         }
+        self.cards.known.lock().entry(group).or_insert_with(|| content.clone());
         Ok(Some(content))
     }
 
@@ -37,6 +51,31 @@ impl SnapshotStore {
     /// # Errors
     /// [`SnapshotError::Io`]; the card is the old one or the new one then.
     pub fn set_card(&self, group: GroupId, content: &[u8]) -> Result<(), SnapshotError> {
+        let _shared = self.cards.writing.read();
+        self.write_card(group, content)?;
+        self.cards.known.lock().insert(group, content.to_vec());
+        Ok(())
+    }
+
+    /// Writes the known cards again whose files are gone.
+    pub(super) fn restore_cards(
+        &self,
+        is_listed: &dyn Fn(&PathBuf) -> bool,
+    ) -> Result<(), SnapshotError> {
+        let groups = Vec::from_iter(self.cards.known.lock().keys().copied());
+        for group in groups.into_iter().filter(|group| !is_listed(&self.card_path(*group))) {
+            let _alone = self.cards.writing.write();
+            let known = self.cards.known.lock().get(&group).cloned();
+            let is_gone = matches!(durable::read(self.fs(), &self.card_path(group)), Ok(None));
+            if let Some(content) = known.filter(|_| is_gone) {
+                tracing::warn!(shard = group.shard, "writing a removed replica record again");
+                self.write_card(group, &content)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_card(&self, group: GroupId, content: &[u8]) -> Result<(), SnapshotError> {
         let path = self.card_path(group);
         let mut bytes = content.to_vec();
         bytes.extend_from_slice(&crc32c::crc32c(content).to_le_bytes());
@@ -71,6 +110,19 @@ mod tests {
         assert_eq!(store.card(GROUP).unwrap().as_deref(), Some(&b"two"[..]));
         assert_eq!(store.groups(), []);
         assert_eq!(store.card(GroupId { incarnation: 1, ..GROUP }).unwrap(), None);
+    }
+
+    #[test]
+    fn a_card_is_written_again_after_its_directory_was_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || SnapshotStore::open(Arc::new(RealFs), &dir.path().join("s")).unwrap();
+        open().set_card(GROUP, b"one").unwrap();
+        let store = open();
+        store.card(GROUP).unwrap();
+        std::fs::remove_dir_all(store.dir()).unwrap();
+        assert_eq!(store.card(GROUP).unwrap().as_deref(), Some(&b"one"[..]));
+        store.check_files().unwrap();
+        assert_eq!(open().card(GROUP).unwrap().as_deref(), Some(&b"one"[..]));
     }
 
     #[test]

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::card::Cards;
 use super::directory::Directory;
 use super::receiver::{self, Receiving};
 use super::{
@@ -31,6 +32,7 @@ pub struct SnapshotStore {
     receiving: Receiving,
     /// The snapshots of each group that began to be received and may have been broken off.
     begun: Mutex<BTreeMap<GroupId, Vec<SnapshotDigest>>>,
+    pub(super) cards: Cards,
 }
 
 /// A group's files as they were found at one time.
@@ -58,6 +60,7 @@ impl SnapshotStore {
             directory: Arc::new(directory),
             receiving: Receiving::default(),
             begun: Mutex::default(),
+            cards: Cards::default(),
         };
         for path in paths {
             if path.extension().is_some_and(|extension| extension == "tmp" || extension == "part") {
@@ -228,6 +231,28 @@ impl SnapshotStore {
     /// As `list`.
     pub fn latest(&self, group: GroupId) -> Result<Option<SnapshotFile>, SnapshotError> {
         Ok(self.list(group)?.pop())
+    }
+
+    /// Forgets the snapshots that somebody else has removed. Creates the directory and the cards again if
+    /// they are gone.
+    ///
+    /// # Errors
+    /// As `list` and `set_card`.
+    pub fn check_files(&self) -> Result<(), SnapshotError> {
+        let paths = match self.directory.paths() {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.fs().create_dir_all(self.dir()).map(|()| Vec::new())
+            }
+            listed => listed,
+        };
+        let paths = paths.map_err(|source| self.io(self.dir(), source))?;
+        let is_listed = |path: &PathBuf| paths.binary_search(path).is_ok();
+        for group in self.groups() {
+            if !self.directory.of(group).iter().all(is_listed) {
+                self.listing(group)?;
+            }
+        }
+        self.restore_cards(&is_listed)
     }
 
     /// All groups that have a snapshot file, in order.
