@@ -1,6 +1,7 @@
 //! Checks that the newest point of every account has all its files.
 //!
-//! Feature maps, and pages that name none, are checked by their names and sizes alone.
+//! Feature maps, and pages that name none, are checked by their names and sizes. Only the oldest map
+//! of each size class is read: a bucket's lifecycle rules archive files by their age and size.
 //!
 //! Not here: reading every byte (`verify`).
 
@@ -8,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, stream};
 
+use crate::location::ListedFile;
 use crate::manifest::{self, MAPS};
 use crate::point::Limit;
 use crate::verify::{Check, map_of, read_accounts, read_anchors, read_map};
@@ -19,7 +21,7 @@ const READS_MAX: usize = 8;
 /// Looks for every file that a restore of the newest points would read.
 ///
 /// # Errors
-/// [`BackupError::Damaged`] names those that are missing or have another size.
+/// [`BackupError::Damaged`] names those that are missing, archived or of another size.
 pub async fn check_complete(location: &Location, status: &Restorable) -> Result<(), BackupError> {
     match check_points(location, status).await {
         // A prune may have removed a chain that was the newest a moment ago.
@@ -29,7 +31,7 @@ pub async fn check_complete(location: &Location, status: &Restorable) -> Result<
 }
 
 async fn check_points(location: &Location, status: &Restorable) -> Result<(), BackupError> {
-    let (maps, limit) = (location.files(MAPS).await?, Limit::EndedBy(u64::MAX));
+    let (maps, limit) = (location.dated_files(MAPS).await?, Limit::EndedBy(u64::MAX));
     let newest = Point::within(location, None, limit, &drop).await?;
     check_point(&newest, &maps).await?;
     // Accounts may have been backed up one by one.
@@ -42,8 +44,11 @@ async fn check_points(location: &Location, status: &Restorable) -> Result<(), Ba
     Ok(())
 }
 
-/// `maps` has the sizes of the stored maps, by path.
-async fn check_point(point: &Point, maps: &BTreeMap<String, u64>) -> Result<(), BackupError> {
+/// `maps` has the stored maps, by path.
+async fn check_point(
+    point: &Point,
+    maps: &BTreeMap<String, ListedFile>,
+) -> Result<(), BackupError> {
     let Point { location, backup, .. } = point;
     let mut check = Check::new(location, backup, &[], &drop);
     check.note(read_accounts(location, backup).await)?;
@@ -53,14 +58,23 @@ async fn check_point(point: &Point, maps: &BTreeMap<String, u64>) -> Result<(), 
     });
     let reads = files.map(|file| read_anchors(location, &backup.name, file));
     let mut reads = stream::iter(reads).buffered(READS_MAX);
+    let mut oldest = BTreeMap::new();
     while let Some(read) = reads.next().await {
         let anchors = check.note(read)?.unwrap_or_default();
         for (sha256, bytes) in BTreeSet::from_iter(anchors.iter().filter_map(map_of)) {
-            // It may be retired, or newer than the listing.
-            if maps.get(&manifest::map_path(sha256)) != Some(&bytes) {
+            let Some(file) = maps.get(&manifest::map_path(sha256)).filter(|it| it.bytes == bytes)
+            else {
+                // It may be retired, or newer than the listing.
                 check.note(read_map(location, (sha256, bytes)).await)?;
-            }
+                continue;
+            };
+            let map = (file.write_time_ms, (sha256, bytes));
+            let held = oldest.entry(bytes.checked_ilog2()).or_insert(map);
+            *held = map.min(*held);
         }
+    }
+    for (_, map) in oldest.into_values() {
+        check.note(read_map(location, map).await)?;
     }
     check.finish()
 }

@@ -4,6 +4,9 @@ use std::fmt;
 
 use anchorhold_client::ClientError;
 
+/// The problem of an archived file.
+pub(crate) const ARCHIVED: &str = "archived: its storage class cannot be read";
+
 /// Why a backup, a check or a restore failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
@@ -50,7 +53,7 @@ pub enum BackupError {
         /// Its format.
         found: u64,
     },
-    /// Files are missing, or not what was written. At least one is named.
+    /// Files are missing, archived, or not what was written. At least one is named.
     #[error("the backup is damaged: {}", .0.iter().map(Problem::to_string).collect::<Vec<_>>().join("; "))]
     Damaged(Vec<Problem>),
 }
@@ -67,6 +70,13 @@ pub struct Problem {
 impl BackupError {
     pub(crate) fn damaged(file: &str, problem: impl fmt::Display) -> Self {
         Self::Damaged(vec![Problem { file: file.to_owned(), problem: problem.to_string() }])
+    }
+}
+
+impl Problem {
+    /// Whether the file is there, in a storage class that cannot be read.
+    pub fn is_archived(&self) -> bool {
+        self.problem == ARCHIVED
     }
 }
 

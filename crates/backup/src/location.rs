@@ -3,6 +3,7 @@
 //! Not here: which files there are (`manifest`, `chain`).
 
 mod bucket;
+mod owner;
 mod retry;
 mod scratch;
 mod spelling;
@@ -20,6 +21,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 use self::retry::Retries;
 pub(crate) use self::scratch::Scratch;
 use crate::BackupError;
+use crate::error::ARCHIVED;
 use crate::manifest::Sha256;
 
 /// Where backups are kept.
@@ -47,6 +49,16 @@ pub struct Access {
     pub variables: BTreeMap<String, String>,
     /// Ask the instance metadata service for credentials if the variables name none.
     pub instance_credentials: bool,
+    /// Gets a line for people when a request to a bucket is slow or is repeated.
+    pub tell_wait: Option<fn(&str)>,
+}
+
+/// What a listing says of a file.
+#[derive(Clone, Copy)]
+pub(crate) struct ListedFile {
+    pub(crate) bytes: u64,
+    /// Since the Unix epoch.
+    pub(crate) write_time_ms: i64,
 }
 
 impl Location {
@@ -69,9 +81,9 @@ impl Location {
                 )));
             }
         };
-        let (name, retries) = (name.to_owned(), Retries::default());
+        let retries = Retries::new(name, access.tell_wait.filter(|_| name.contains("://")));
         Ok(Self {
-            name,
+            name: name.to_owned(),
             store: store.into(),
             retries,
             scratch: None,
@@ -85,6 +97,18 @@ impl Location {
     /// The location as it was given.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Checks that the user whose directory this is could read what this process writes into it.
+    ///
+    /// # Errors
+    /// [`BackupError::InvalidLocation`] names the user to run as.
+    pub fn check_writer(&self) -> Result<(), BackupError> {
+        if self.is_directory() { owner::check_writer(&self.name).map_err(invalid) } else { Ok(()) }
+    }
+
+    fn is_directory(&self) -> bool {
+        !self.name.contains("://")
     }
 
     /// The same location with the points of one cluster, for [`crate::status`] and for choosing a point.
@@ -196,10 +220,19 @@ impl Location {
 
     /// The paths and sizes of all files below a directory.
     pub(crate) async fn files(&self, path: &str) -> Result<BTreeMap<String, u64>, BackupError> {
-        let list = || {
-            let files = self.store.list(Some(&Path::from(path)));
-            files.map_ok(|meta| (meta.location.to_string(), meta.size)).try_collect()
+        Ok(self.dated_files(path).await?.into_iter().map(|(path, it)| (path, it.bytes)).collect())
+    }
+
+    /// As [`Self::files`], with their times.
+    pub(crate) async fn dated_files(
+        &self,
+        path: &str,
+    ) -> Result<BTreeMap<String, ListedFile>, BackupError> {
+        let entry = |meta: object_store::ObjectMeta| {
+            let write_time_ms = meta.last_modified.timestamp_millis();
+            (meta.location.to_string(), ListedFile { bytes: meta.size, write_time_ms })
         };
+        let list = || self.store.list(Some(&Path::from(path))).map_ok(entry).try_collect();
         self.retries.run(list).await.map_err(|error| self.failed("list", path, error))
     }
 
@@ -253,8 +286,16 @@ impl Location {
     }
 
     fn failed(&self, action: &'static str, path: &str, error: object_store::Error) -> BackupError {
-        let path = format!("{}/{path}", self.name.trim_end_matches('/'));
         let mut text = retry::text_of(&error);
+        // The codes of S3 and Azure. Google's archive class can be read.
+        let archive_codes = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
+        if action != "write" && archive_codes.iter().any(|code| text.contains(code)) {
+            return BackupError::damaged(path, ARCHIVED);
+        }
+        let path = format!("{}/{path}", self.name.trim_end_matches('/'));
+        if self.is_directory() && text.contains("Permission denied") {
+            text.push_str(&owner::advice(&self.name).unwrap_or_default());
+        }
         if text.contains("UnknownIssuer") && self.name.starts_with("s3:") {
             text.push_str("; for a private CA, name its PEM file in AWS_CA_BUNDLE");
         }

@@ -55,6 +55,8 @@ pub struct RestoreOptions {
     pub endpoints_region: Option<String>,
     /// Also restore the anchors of subjects that were erased.
     pub include_erased: bool,
+    /// Restore the anchors whose expiry has passed, without an expiry.
+    pub clear_expire_time: bool,
     /// Count what would be done, and write nothing.
     pub dry_run: bool,
 }
@@ -76,7 +78,7 @@ pub enum Existing {
     MapsOnly,
 }
 
-/// What a restore does about feature maps whose files are missing or damaged.
+/// What a restore does about feature maps whose files are missing, damaged or archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MissingMaps {
     /// It fails, and writes nothing.

@@ -6,6 +6,7 @@ mod config;
 mod contexts;
 mod init;
 mod reload;
+mod threads;
 mod top;
 mod traces;
 

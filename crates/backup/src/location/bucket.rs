@@ -21,6 +21,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a response may be silent, unless `AWS_READ_TIMEOUT` or its like says otherwise. The upload of
 /// a request counts as silence.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a connection may take, unless `AWS_CONNECT_TIMEOUT` or its like says otherwise. That includes
+/// the name lookup, which waits 5 s for each silent name server.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Variables that together name a source of credentials.
 const S3_CREDENTIALS: [&[&str]; 4] = [
     &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
@@ -160,7 +163,10 @@ fn setup_error(service: &str, error: &object_store::Error) -> BackupError {
 }
 
 fn client_options() -> ClientOptions {
-    ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_read_timeout(READ_TIMEOUT)
+    ClientOptions::new()
+        .with_connect_timeout(CONNECT_TIMEOUT)
+        .with_timeout(REQUEST_TIMEOUT)
+        .with_read_timeout(READ_TIMEOUT)
 }
 
 /// The module `retry` repeats requests.
@@ -242,6 +248,13 @@ mod tests {
     #[derive(Debug, thiserror::Error)]
     #[error("builder error")]
     struct BuilderError(#[source] std::io::Error);
+
+    #[test]
+    fn a_connection_may_wait_for_silent_name_servers() {
+        let timeout =
+            client_options().get_config_value(&object_store::ClientConfigKey::ConnectTimeout);
+        assert_eq!(timeout.as_deref(), Some("30s"));
+    }
 
     #[test]
     fn a_machine_without_ca_certificates_is_told_so() {

@@ -11,7 +11,7 @@ use super::{DAY, PruneOptions, REQUESTS_MAX};
 use crate::clock::millis;
 use crate::manifest::{self, MAPS, Sha256};
 use crate::verify::{PROBLEMS_MAX, read_map};
-use crate::{BackupError, Event, Location, Observer};
+use crate::{BackupError, Event, Location, Observer, Problem};
 
 /// Daily prunes read every map in so many days. It is a prime, so that rarer prunes reach every map too.
 const CYCLE_DAYS: u64 = 31;
@@ -35,13 +35,16 @@ pub(super) async fn check(
     let (mut reads, mut problems) = (reads.buffered(REQUESTS_MAX), Vec::new());
     while let Some((sha256, read)) = reads.next().await {
         observer(Event::Advance(1));
-        match read {
+        let found = match read {
             Ok(_) => continue,
-            Err(BackupError::Damaged(found)) => problems.extend(found),
+            Err(BackupError::Damaged(found)) => found,
             Err(error) => return Err(error),
-        }
+        };
+        // An archived file is intact, and cannot be moved.
+        let may_move = !options.dry_run && !found.iter().any(Problem::is_archived);
+        problems.extend(found);
         let (path, aside) = (manifest::map_path(sha256), manifest::damaged_path(sha256));
-        if !options.dry_run && listed.contains_key(&path) {
+        if may_move && listed.contains_key(&path) {
             location.rename(&path, &aside).await?;
             observer(Event::Note(format!("moved {path} to {aside}")));
         }

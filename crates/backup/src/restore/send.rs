@@ -96,7 +96,7 @@ impl Sender<'_> {
         Ok(counts)
     }
 
-    /// Decides an anchor's fate, and takes a lost feature map from it.
+    /// Decides an anchor's fate, and takes a lost feature map from it, and on request a past expiry.
     fn prepare(
         &self,
         account: &Planned,
@@ -105,6 +105,9 @@ impl Sender<'_> {
     ) -> Fate {
         if self.options.existing == Existing::MapsOnly {
             return prepare_map_repair(anchor, stored);
+        }
+        if self.options.clear_expire_time && has_expired(anchor, self.begun) {
+            anchor.expire_time = None;
         }
         let is_map_lost = map_of(anchor).is_some_and(|map| self.lost_maps.contains(&map.0));
         if is_map_lost && stored.is_some_and(|stored| stored.feature_map.is_some()) {
@@ -125,7 +128,10 @@ impl Sender<'_> {
         }
         // A resumed restore also lists those that its first run has written.
         if is_map_lost && (is_written || fate == Fate::Unchanged) {
-            (self.observer)(Event::Note(format!("{}: its feature map is lost", anchor.id)));
+            (self.observer)(Event::Note(format!(
+                "{}: its feature map is lost or archived",
+                anchor.id
+            )));
             let mut omissions = self.omissions.lock().unwrap_or_else(PoisonError::into_inner);
             omissions.without_map += 1;
             if omissions.without_map_ids.len() < NAMED_MAX {
@@ -186,19 +192,20 @@ impl Sender<'_> {
         if let Some(ahead) = time(written.shard_time) {
             self.omissions.lock().unwrap_or_else(PoisonError::into_inner).shard_time = Some(ahead);
         }
+        // An anchor may expire during the restore. One that only a wrong clock hides keeps its expiry.
+        let clears_expiry = self.options.clear_expire_time && written.shard_time.is_none();
         let (mut results, mut without_alias) = (written.results(), Vec::new());
+        let mut without_expiry = Vec::new();
         for item in &request.anchors {
-            let fate = match results.next() {
-                Some(RestoreResult::Restored) if item.replaces_etag.is_empty() => Fate::Restored,
-                Some(RestoreResult::Restored) => Fate::Overwritten,
-                Some(RestoreResult::Changed) => Fate::Changed,
-                Some(RestoreResult::Expired) => Fate::Expired,
-                Some(RestoreResult::Erased) => Fate::Erased,
-                Some(RestoreResult::AliasTaken) => Fate::AliasTaken,
-                Some(RestoreResult::Unspecified) | None => {
-                    return Err(BackupError::InvalidAnswer("no result for an anchor"));
-                }
-            };
+            let fate = fate_of(results.next(), item)?;
+            if let Some(anchor) = item.anchor.as_ref().filter(|it| it.expire_time.is_some())
+                && fate == Fate::Expired
+                && clears_expiry
+            {
+                let anchor = v1::Anchor { expire_time: None, ..anchor.clone() };
+                without_expiry.push((anchor, item.replaces_etag.clone()));
+                continue;
+            }
             counts.note(item.anchor.as_ref().map_or("", |anchor| &anchor.id), fate);
             if let (Fate::AliasTaken, Some(anchor)) = (fate, &item.anchor) {
                 self.note_taken_alias(anchor);
@@ -210,7 +217,9 @@ impl Sender<'_> {
                 without_alias.extend(anchor.map(|anchor| (anchor, item.replaces_etag.clone())));
             }
         }
-        (self.observer)(Event::Advance((request.anchors.len() - without_alias.len()) as u64));
+        let settled = request.anchors.len() - without_alias.len() - without_expiry.len();
+        (self.observer)(Event::Advance(settled as u64));
+        Box::pin(self.write(account, without_expiry, counts)).await?;
         Box::pin(self.write(account, without_alias, &mut Counts::default())).await
     }
 
@@ -218,6 +227,20 @@ impl Sender<'_> {
         let mut omissions = self.omissions.lock().unwrap_or_else(PoisonError::into_inner);
         if omissions.taken_aliases.len() < NAMED_MAX {
             omissions.taken_aliases.insert(anchor.id.clone(), anchor.alias.clone());
+        }
+    }
+}
+
+fn fate_of(result: Option<RestoreResult>, item: &AnchorToRestore) -> Result<Fate, BackupError> {
+    match result {
+        Some(RestoreResult::Restored) if item.replaces_etag.is_empty() => Ok(Fate::Restored),
+        Some(RestoreResult::Restored) => Ok(Fate::Overwritten),
+        Some(RestoreResult::Changed) => Ok(Fate::Changed),
+        Some(RestoreResult::Expired) => Ok(Fate::Expired),
+        Some(RestoreResult::Erased) => Ok(Fate::Erased),
+        Some(RestoreResult::AliasTaken) => Ok(Fate::AliasTaken),
+        Some(RestoreResult::Unspecified) | None => {
+            Err(BackupError::InvalidAnswer("no result for an anchor"))
         }
     }
 }
@@ -231,6 +254,10 @@ pub(crate) fn prepare_map_repair(anchor: &mut v1::Anchor, stored: Option<&v1::An
     };
     anchor.clone_from(stored);
     Fate::Overwritten
+}
+
+fn has_expired(anchor: &v1::Anchor, now: Timestamp) -> bool {
+    time(anchor.expire_time).is_some_and(|expiry| expiry <= now)
 }
 
 /// What is to become of an anchor of the backup, if nothing changes until it is written.
@@ -248,7 +275,7 @@ pub(crate) fn decide(
     match stored {
         Some(stored) if is_same(stored) => Fate::Unchanged,
         Some(_) if existing != Existing::Overwrite => Fate::Kept,
-        _ if time(anchor.expire_time).is_some_and(|expiry| expiry <= begun) => Fate::Expired,
+        _ if has_expired(anchor, begun) => Fate::Expired,
         Some(stored) if Some(begun) < time(stored.update_time) => Fate::Changed,
         Some(_) => Fate::Overwritten,
         None => Fate::Restored,

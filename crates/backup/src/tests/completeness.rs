@@ -57,3 +57,23 @@ async fn pages_without_maps_and_accounts_outside_the_last_backup_are_checked() {
         assert!(check(&location).await.unwrap_err().to_string().contains(&path));
     }
 }
+
+#[tokio::test]
+async fn the_check_reads_the_oldest_map_of_each_size_class() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    // Oldest first, and whether the check reads it.
+    let maps = [("a", true), ("older", true), ("newer", false), ("later", false)];
+    let anchors = Vec::from_iter((1..).zip(maps).map(|(number, (text, _))| app(number, text)));
+    Followed::new(&location, 1_000, 1, &anchors).await;
+    for (altered, is_read) in maps {
+        for (second, (text, _)) in (1..).zip(maps) {
+            let path = directory.path().join(map(text));
+            let content = if text == altered { text.to_uppercase() } else { text.to_owned() };
+            std::fs::write(&path, content).unwrap();
+            let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(second);
+            std::fs::File::open(path).unwrap().set_modified(time).unwrap();
+        }
+        assert_eq!(check(&location).await.is_err(), is_read, "{altered}");
+    }
+}

@@ -17,7 +17,22 @@ const THREAD_KEEP_ALIVE: Duration = Duration::from_millis(100);
 /// # Errors
 /// If the system has no file descriptors left for it.
 pub(crate) fn build() -> io::Result<Runtime> {
-    Builder::new_multi_thread().enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build()
+    let runtime =
+        Builder::new_multi_thread().enable_all().thread_keep_alive(THREAD_KEEP_ALIVE).build()?;
+    park_one_thread(&runtime);
+    Ok(runtime)
+}
+
+/// If the system refuses a thread, tokio panics unless its blocking pool has one. With one, the work waits
+/// for the next thread that starts.
+fn park_one_thread(runtime: &Runtime) {
+    let (release, released) = std::sync::mpsc::channel::<()>();
+    runtime.spawn_blocking(move || released.recv());
+    // A runtime that is dropped drops this task first, and then waits for its blocking work.
+    runtime.spawn(async move {
+        let _release = release;
+        std::future::pending::<()>().await;
+    });
 }
 
 #[cfg(test)]

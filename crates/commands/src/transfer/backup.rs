@@ -18,6 +18,7 @@ use anchorhold_backup::{
 use anchorhold_client::{AdminClient, admin_v1, v1};
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::{AnchorRef, FilterSpec, time_from_wire};
+use clap::builder::BoolishValueParser;
 use clap::{Args, Subcommand};
 
 use crate::anchor::query::FilterArgs;
@@ -87,7 +88,7 @@ struct LocationArgs {
     /// A directory, or s3://, gs:// or az://BUCKET/PREFIX with credentials in the environment
     location: String,
     /// Ask the instance metadata service for the bucket's credentials if no variable has any
-    #[arg(long)]
+    #[arg(long, env = "ANCHORHOLD_INSTANCE_CREDENTIALS", value_parser = BoolishValueParser::new())]
     instance_credentials: bool,
 }
 
@@ -132,7 +133,11 @@ struct RestoreArgs {
     /// Also restore the anchors that `subject erase` has deleted
     #[arg(long)]
     include_erased: bool,
-    /// Restore anchors without their feature maps if those files are missing or damaged, and list them
+    /// Also restore the anchors whose expiry has passed, without an expiry
+    #[arg(long, conflicts_with = "maps_only")]
+    clear_expire_time: bool,
+    /// Restore anchors without their feature maps if those files are missing, damaged or archived, and list
+    /// them
     #[arg(long)]
     allow_missing_maps: bool,
     /// Create accounts in this region [default: the one that they were in]
@@ -236,6 +241,7 @@ impl RestoreArgs {
             region: self.region,
             endpoints_region: endpoints_region(context, &admin).await?,
             include_erased: self.include_erased,
+            clear_expire_time: self.clear_expire_time,
             dry_run: self.dry_run,
         };
         if self.include_erased {
@@ -250,7 +256,7 @@ impl RestoreArgs {
         let next =
             "run the command again to resume; accounts that it has created are closed until then";
         let restored = display.finish(restored, next)?;
-        report::restored(context.output, &point, &restored, self.dry_run)?;
+        report::restored(context.output, &point, &restored, &options)?;
         if self.maps_only { report::check_maps_repaired(&restored.0) } else { Ok(()) }
     }
 
@@ -294,7 +300,9 @@ impl LocationArgs {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         let instance_credentials = self.instance_credentials;
-        let access = Access { creates, variables: variables.collect(), instance_credentials };
+        let variables = variables.collect();
+        let access =
+            Access { creates, variables, instance_credentials, tell_wait: Some(output::tell) };
         let existed = Path::new(&self.location).exists();
         let location = Location::open(&self.location, &access).map_err(with_exit_code)?;
         if !self.location.contains("://")
@@ -308,6 +316,9 @@ impl LocationArgs {
                     "warning: {name} is the local directory {path}; write ./{name}"
                 ));
             }
+        }
+        if creates {
+            location.check_writer().map_err(with_exit_code)?;
         }
         anchorhold_backup::check_root(&location).await.map_err(with_exit_code)?;
         Ok(location)

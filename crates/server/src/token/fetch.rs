@@ -9,8 +9,9 @@ use anchorhold_tls::{Connector, HandshakeError, http};
 use hyper::Uri;
 use serde_json::Value;
 
-/// How long discovery and the key set may take together.
-const TIMEOUT: Duration = Duration::from_secs(4);
+/// How long discovery and the key set may take together. Each looks up a name, which waits 5 s for each
+/// silent name server.
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes of a document, at most.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// Kubernetes serves its key set only as the second one (RFC 7517 section 8.5).
@@ -48,7 +49,9 @@ pub(super) async fn key_set(issuer: &Issuer) -> Result<Value, String> {
         }
     };
     let fetched = tokio::time::timeout(TIMEOUT, fetch).await;
-    fetched.map_err(|_| format!("no answer within {} s", TIMEOUT.as_secs()))?
+    fetched.map_err(|_| {
+        format!("no answer within {} s from the issuer or a name server", TIMEOUT.as_secs())
+    })?
 }
 
 /// Source: OpenID Connect Discovery 1.0, section 4.

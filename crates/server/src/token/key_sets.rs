@@ -32,6 +32,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// How long a call waits for a fetch, which goes on without it.
 const FETCH_WAIT_MAX: Duration = Duration::from_millis(1_800);
+/// A fetch that has taken this long goes on, and the keys of other nodes serve meanwhile.
+const FETCH_LATE: Duration = Duration::from_secs(4);
 
 /// The key sets of all trusted issuers, by URL and audience.
 pub(crate) struct KeySets {
@@ -215,7 +217,7 @@ impl KeySet {
                 self.store.update_from_peers(&self.issuer).await;
             }
         };
-        let (document, ()) = tokio::join!(fetch::key_set(&self.issuer), fallback);
+        let (document, ()) = tokio::join!(self.fetch_document(), fallback);
         let document = document?;
         let keys = SigningKey::all_of(&document)?;
         if !self.is_retired.load(Ordering::Relaxed) {
@@ -227,6 +229,22 @@ impl KeySet {
             }
         }
         Ok(keys)
+    }
+
+    async fn fetch_document(&self) -> Result<serde_json::Value, String> {
+        let mut fetch = std::pin::pin!(fetch::key_set(&self.issuer));
+        if let Ok(document) = tokio::time::timeout(FETCH_LATE, &mut fetch).await {
+            return document;
+        }
+        if self.keys().error.is_none() {
+            let issuer = &self.issuer.url;
+            tracing::warn!(issuer, "waiting for an OIDC issuer or its name server");
+        }
+        let fallback = async {
+            self.store.update_from_peers(&self.issuer).await;
+            self.use_stored_keys();
+        };
+        tokio::join!(fetch, fallback).0
     }
 
     /// Falls back on the keys from before the restart, or from another node.

@@ -56,6 +56,8 @@ struct Issuer {
     url: String,
     ca_pem: String,
     keys: Arc<Mutex<Vec<Value>>>,
+    /// How long each response takes.
+    delay: Arc<Mutex<Duration>>,
     server: JoinHandle<()>,
 }
 
@@ -68,11 +70,15 @@ impl Issuer {
         let discovery = json!({"issuer": url, "jwks_uri": format!("{url}/keys")});
         let keys = Arc::new(Mutex::new(keys));
         let published = Arc::clone(&keys);
+        let delay = Arc::<Mutex<Duration>>::default();
+        let wanted_delay = Arc::clone(&delay);
         let server = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let Ok(stream) = tls.accept_client(stream).await else { continue };
                 let (mut stream, mut head) = (BufReader::new(stream), String::new());
                 while stream.read_line(&mut head).await.is_ok_and(|read| 2 < read) {}
+                let delay = *wanted_delay.lock();
+                tokio::time::sleep(delay).await;
                 let body = match head.split(' ').nth(1) {
                     Some("/realm/.well-known/openid-configuration") => discovery.to_string(),
                     // As in Kubernetes, the key set has only its own media type.
@@ -87,7 +93,7 @@ impl Issuer {
                 drop(stream.shutdown().await);
             }
         });
-        Self { url, ca_pem: ca.certificate_pem().to_owned(), keys, server }
+        Self { url, ca_pem: ca.certificate_pem().to_owned(), keys, delay, server }
     }
 
     fn settings(&self) -> admin_v1::Issuer {
@@ -440,5 +446,36 @@ async fn a_node_that_missed_a_rotation_gets_the_keys_from_the_others_while_the_i
     cluster.restart(2).await;
     eventually("the node has the new key", || async { cluster.who(2, &valid).await.ok() }).await;
     assert_eq!(cluster.who(2, &withdrawn).await, Err(Reason::IssuerUnavailable));
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for a slow issuer"]
+async fn a_new_key_works_although_each_request_waits_as_for_a_silent_name_server() {
+    let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
+    let issuer = Issuer::start(vec![old.jwk()]).await;
+    let [withdrawn, valid] = [&old, &new].map(|key| key.sign(&issuer.claims(json!({}))));
+    let (mut cluster, _) = trusting(1, &issuer).await;
+    assert_eq!(role(&cluster, &withdrawn).await, Ok(AccessRole::Reader));
+    *issuer.delay.lock() = Duration::from_secs(5);
+    *issuer.keys.lock() = vec![new.jwk()];
+    assert_eq!(role(&cluster, &valid).await, Ok(AccessRole::Reader));
+    assert!(cluster.who(0, &withdrawn).await.is_err());
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for a fetch to be late"]
+async fn a_node_whose_fetch_hangs_gets_a_new_key_from_the_others() {
+    let (old, new) = (SigningKey::new("old"), SigningKey::new("new"));
+    let issuer = Issuer::start(vec![old.jwk()]).await;
+    let [withdrawn, valid] = [&old, &new].map(|key| key.sign(&issuer.claims(json!({}))));
+    let (mut cluster, _) = trusting(3, &issuer).await;
+    eventually("the old key works", || async { cluster.who(2, &withdrawn).await.ok() }).await;
+    *issuer.keys.lock() = vec![new.jwk()];
+    eventually("the new key works", || async { cluster.who(0, &valid).await.ok() }).await;
+    *issuer.delay.lock() = Duration::from_secs(3_600);
+    eventually("the node has the new key", || async { cluster.who(2, &valid).await.ok() }).await;
+    assert!(cluster.who(2, &withdrawn).await.is_err());
     cluster.stop_all().await;
 }

@@ -1,5 +1,7 @@
 //! `anchorhold backup`: from a cluster under faults into another one, and through S3.
 
+mod azure;
+mod buckets;
 mod follow;
 mod outage;
 

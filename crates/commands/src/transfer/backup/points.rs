@@ -16,7 +16,7 @@ pub(super) struct StatusArgs {
     #[command(flatten)]
     location: LocationArgs,
     /// Exit with code 3 if there is no point, one is in the future, or an account's newest is older than
-    /// --max-age; with code 7 if a file of the newest point is missing
+    /// --max-age; with code 7 if a file of the newest point is missing, or its oldest maps cannot be read
     #[arg(long)]
     check: bool,
     /// The age that --check allows
@@ -131,6 +131,9 @@ fn print_status(
 impl PruneArgs {
     pub(super) async fn run(self, format: Format) -> anyhow::Result<()> {
         let (location, display) = (self.location.open(false).await?, Display::default());
+        if !self.dry_run {
+            location.check_writer().map_err(with_exit_code)?;
+        }
         warn_of_minutes(self.keep);
         let options = PruneOptions { keep: self.keep, now_ms: now_ms(), dry_run: self.dry_run };
         let pruned = anchorhold_backup::prune(&location, &options, &|it| display.show(it)).await;

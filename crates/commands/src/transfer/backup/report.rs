@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anchorhold_backup::manifest::{AnchorFile, Header, LeftOut, Manifest};
 use anchorhold_backup::{
-    AccountReport, Backup, Created, Fate, Listed, Omissions, Point, Problem, Restored, Status,
-    time_text,
+    AccountReport, Backup, Created, Existing, Fate, Listed, Omissions, Point, Problem,
+    RestoreOptions, Restored, Status, time_text,
 };
 use serde::Serialize;
 use serde_json::json;
@@ -197,7 +197,10 @@ pub(super) fn damage(problems: &[Problem]) -> Failure {
     let problem =
         format!("the backup is damaged:{}", problems.iter().map(line).collect::<String>());
     let is_map = |it: &Problem| it.file.starts_with("maps/") || it.file.starts_with("retired/");
-    let next = if problems.iter().all(is_map) {
+    let next = if problems.iter().any(Problem::is_archived) {
+        "move the archived files back to a storage class that can be read, and change the bucket's \
+         lifecycle rule; `backup restore --allow-missing-maps` restores around archived feature maps"
+    } else if problems.iter().all(is_map) {
         "if the cluster still has these feature maps, remove the damaged files and run `anchorhold \
          backup create`; otherwise `backup restore --allow-missing-maps` restores everything else"
     } else {
@@ -212,7 +215,7 @@ pub(super) fn restored(
     format: Format,
     point: &Point,
     (Restored { accounts }, omissions): &(Restored, Omissions),
-    dry_run: bool,
+    options: &RestoreOptions,
 ) -> anyhow::Result<()> {
     let row = |AccountReport { name, created, counts, .. }: &AccountReport| {
         [
@@ -237,7 +240,7 @@ pub(super) fn restored(
         "cluster_id": point.backup.manifest.header.cluster_id,
         "point_time": time_text(point.period.end_time_ms),
         "point_begin_time": time_text(point.period.begin_time_ms),
-        "dry_run": dry_run,
+        "dry_run": options.dry_run,
         "without_map": omissions.without_map,
         "without_map_ids": omissions.without_map_ids,
         "accounts": accounts.iter().map(with_time).collect::<Vec<_>>(),
@@ -256,9 +259,10 @@ pub(super) fn restored(
         ];
         output::table(header, accounts.iter().map(row))
     })?;
-    if dry_run {
+    if options.dry_run {
         output::tell("dry run: nothing was written");
     }
+    tell_left_out(accounts, options);
     let exceptions = tell_exceptions(accounts, omissions);
     tell_omissions(omissions).and(exceptions)
 }
@@ -281,7 +285,8 @@ fn tell_omissions(omissions: &Omissions) -> anyhow::Result<()> {
     if omissions.without_map != 0 {
         let anchors = counted(omissions.without_map, "anchor");
         output::tell(&format!(
-            "warning: the backup has no feature map for {anchors}, listed above"
+            "warning: the backup has no feature map for {anchors}, listed above; once the files can be \
+             read, --overwrite --id ID brings a map back"
         ));
     }
     let Some(time) = omissions.shard_time else { return Ok(()) };
@@ -294,8 +299,23 @@ fn tell_omissions(omissions: &Omissions) -> anyhow::Result<()> {
     Err(Failure::new(Exit::Conflict, problem, next).into())
 }
 
-/// Says which anchors were not restored. Fails if one of them should have been.
-fn tell_exceptions(accounts: &[AccountReport], omissions: &Omissions) -> anyhow::Result<()> {
+/// Counts the anchors that the flags have left out, and names those that would restore them.
+fn tell_left_out(accounts: &[AccountReport], options: &RestoreOptions) {
+    let expired = accounts.iter().map(|account| account.counts.expired).sum();
+    if expired != 0 && !options.clear_expire_time {
+        let anchors = counted(expired, "anchor");
+        output::tell(&format!(
+            "left out {anchors} whose expiry has passed; --clear-expire-time restores such without one"
+        ));
+    }
+    let kept = accounts.iter().map(|account| account.counts.kept).sum();
+    if kept != 0 && options.existing != Existing::MapsOnly {
+        let anchors = counted(kept, "anchor");
+        output::tell(&format!(
+            "kept {anchors} that the backup has in another version; --overwrite replaces such, if the \
+             backup's feature map can be read"
+        ));
+    }
     let erased = accounts.iter().map(|account| account.counts.erased).sum();
     if erased != 0 {
         let anchors = counted(erased, "anchor");
@@ -303,6 +323,10 @@ fn tell_exceptions(accounts: &[AccountReport], omissions: &Omissions) -> anyhow:
             "left out {anchors} of erased subjects; --include-erased restores such"
         ));
     }
+}
+
+/// Says which anchors were not restored. Fails if one of them should have been.
+fn tell_exceptions(accounts: &[AccountReport], omissions: &Omissions) -> anyhow::Result<()> {
     for (id, fate) in accounts.iter().flat_map(|account| &account.counts.differences) {
         if *fate == Fate::Changed {
             output::tell(&format!("{id}: a client changed it during the restore"));

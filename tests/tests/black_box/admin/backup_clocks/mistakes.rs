@@ -139,3 +139,39 @@ async fn a_node_whose_log_is_cleared_stops_and_names_the_file() {
     let _stdin = scene.node.0.stdin.take();
     assert_eq!(scene.node.0.wait().unwrap().code(), Some(70));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: restores backups under a shifted clock"]
+async fn expired_anchors_come_back_without_an_expiry_and_erased_ones_do_not() {
+    let _permit = reserve_nodes(1).await;
+    let mut scene = Scene::start(-10).await;
+    // The command counts from its own clock, which is not shifted.
+    let create = "anchor create --lat 1 --lon 2 --expire-time 1h";
+    let door = scene.json(&format!("{create} --alias door"))["id"].clone();
+    scene.user.write("map", "landmarks");
+    scene.json("anchor map put --format example/1 alias:door map");
+    scene.json(&format!("{create} --creator ann"));
+    let lasting = scene.json(&format!("{EXPIRING} --alias lasting"));
+    let restore = format!("backup restore vault {} --missing-only", scene.back_up());
+    scene.json("subject erase ann --yes");
+    scene.back_up();
+    scene.set_clock(1).await;
+    // A write moves the shard's time on.
+    scene.json("anchor update alias:lasting --tag new");
+    assert_eq!(scene.user.run(&scene.line("anchor count"), 0).0.trim(), "1");
+
+    let (_, words) = scene.user.run(&scene.line(&restore), 0);
+    for hint in ["2 anchors whose expiry has passed; --clear-expire-time", "version; --overwrite"] {
+        assert!(words.contains(hint), "{words}");
+    }
+    for restored in [1, 2] {
+        let done = scene.json(&format!("{restore} --clear-expire-time"));
+        let counts = ["restored", "expired", "erased"].map(|it| done["accounts"][0][it].clone());
+        assert_eq!(counts, [restored, 0, 1]);
+        let back = scene.json("anchor get alias:door");
+        assert_eq!((&back["id"], &back["expire_time"]), (&door, &Value::Null));
+        assert_eq!(back["feature_map"]["size_bytes"], 9);
+        assert_eq!(scene.json("anchor get alias:lasting")["expire_time"], lasting["expire_time"]);
+        scene.json("account delete app --yes");
+    }
+}
