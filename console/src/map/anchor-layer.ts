@@ -86,7 +86,7 @@ export class AnchorLayer {
 
   private draw(): void {
     const loaded = [...(this.viewport?.loaded.values() ?? [])];
-    const tiles = this.viewport?.isLoading !== false && this.previous.length > 0 ? this.previous : loaded;
+    const tiles = this.tilesToDraw(loaded);
     if (tiles.length !== this.drawn.length || tiles.some((it, at) => it !== this.drawn[at])) this.canvas.setAnchors(tiles);
     this.drawn = tiles;
     if (this.newEvents.length > 0) this.canvas.pulse(this.newEvents.map((it) => positionOf(it.anchor)).filter((it) => !!it));
@@ -98,6 +98,14 @@ export class AnchorLayer {
         el("span.name", titleOf(anchor)), el("span.muted", `${words(WatchEventType[type])} ${clock(time)}`))),
     ] : []));
     update(byId("changes"), rows.length > 0 ? el("ul.rows", ...rows) : el("p.hint", "Changes in the view appear here as they happen."));
+  }
+
+  /** Without a GPU, a drawing can hold up the reads for seconds. So a view that loads is drawn anew only when its tiles have doubled. */
+  private tilesToDraw(loaded: LoadedTile[]): LoadedTile[] {
+    const filled = loaded.filter((it) => it.anchors.length > 0);
+    if (this.viewport?.isLoading === false) return filled;
+    if (this.previous.length > 0) return this.previous;
+    return this.viewport?.problem || filled.length === 0 ? filled : filled.slice(0, 2 ** Math.floor(Math.log2(filled.length)));
   }
 
   private status(loaded: LoadedTile[]): Child[] {
