@@ -33,6 +33,17 @@ pub struct Event {
     pub kind: EventKind,
 }
 
+/// What became of a loss that headroom had accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossEvent {
+    /// The zone that headroom was asked about.
+    pub zone: String,
+    /// How full it said that the disks would be, in thousandths.
+    pub disk_permille: u64,
+    /// What was not rebuilt, for people.
+    pub missing: Option<String>,
+}
+
 /// What can happen in a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -102,6 +113,8 @@ pub enum EventKind {
     Drill(DrillEvent),
     /// A flood is over.
     Flood(FloodEvent),
+    /// A loss that headroom had accepted is rebuilt, or its time is over.
+    Loss(LossEvent),
     /// Something happened to regions.
     Region(RegionEvent),
     /// Optional phases are not run, because the node binary has no hooks.

@@ -11,6 +11,7 @@ mod collect;
 mod deaths;
 mod drill;
 mod gaps;
+mod headroom;
 mod matrix;
 mod names;
 mod overload;

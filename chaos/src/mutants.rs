@@ -107,6 +107,13 @@ pub const MUTANTS: &[Mutant] = &[
         breaks: &[Invariant::NodesRunOn],
     },
     Mutant {
+        name: "map-counted-twice",
+        text: "the scheduler plans as if each map took twice its size, and headroom does not",
+        scenario: "sized-disks",
+        node: None,
+        breaks: &[Invariant::AcceptedLossRebuilt],
+    },
+    Mutant {
         name: "failover-shortest-log",
         text: "a failover continues from the surviving replica with the shortest log",
         scenario: "lagging-copy",

@@ -182,6 +182,8 @@ const SHIPPED: &[(&str, &str)] = &[
     ("idle-shards", include_str!("../scenarios/idle-shards.toml")),
     ("zone-heal", include_str!("../scenarios/zone-heal.toml")),
     ("zone-heal-heavy", include_str!("../scenarios/zone-heal-heavy.toml")),
+    ("sized-disks", include_str!("../scenarios/sized-disks.toml")),
+    ("replaced-disk", include_str!("../scenarios/replaced-disk.toml")),
     ("leader-loss", include_str!("../scenarios/leader-loss.toml")),
     ("node-kill-storm", include_str!("../scenarios/node-kill-storm.toml")),
     ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),
@@ -231,6 +233,8 @@ const TOPOLOGIES: &[(&str, &str)] = &[
     ("two-regions-spare", include_str!("../../cluster/two-regions-spare.toml")),
     ("three-regions", include_str!("../../cluster/three-regions.toml")),
     ("three-small-regions", include_str!("../topologies/three-small-regions.toml")),
+    ("three-sized-disks", include_str!("../topologies/three-sized-disks.toml")),
+    ("six-sized-disks", include_str!("../topologies/six-sized-disks.toml")),
 ];
 
 /// Why a scenario cannot be used.
@@ -344,9 +348,11 @@ impl Scenario {
         self.phases.iter().flat_map(of).collect()
     }
 
-    /// Whether it cannot run without nodes that can be broken on command.
+    /// Whether it cannot run without nodes that can be broken on command. Only those have a log
+    /// that is small enough for disks with a size.
     pub fn needs_hooks(&self) -> bool {
-        self.phases.iter().any(|phase| phase.needs_hooks() && !phase.is_optional)
+        self.topology.disk_bytes.is_some()
+            || self.phases.iter().any(|phase| phase.needs_hooks() && !phase.is_optional)
     }
 
     /// Whether it upgrades nodes, which then begin with the binary of the previous release.

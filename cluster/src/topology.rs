@@ -5,7 +5,7 @@
 //! no region.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::Path;
 
 use serde::Deserialize;
@@ -22,6 +22,8 @@ pub struct Topology {
     pub regions: Vec<Region>,
     /// How far they are from each other.
     pub latency: Latency,
+    /// The size of each node's disk; `None` if the nodes may fill the machine's.
+    pub disk_bytes: Option<u64>,
 }
 
 /// A geography.
@@ -81,6 +83,8 @@ pub enum TopologyError {
 
 /// Nodes of one topology, at most: they all run on one machine.
 const NODES_MAX: u32 = 64;
+/// The sizes that a disk may have. An empty node's log and state must fit.
+const DISK_BYTES: RangeInclusive<u64> = 50_000_000..=1_000_000_000_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -89,6 +93,7 @@ struct TopologyText {
     #[serde(rename = "region", default)]
     regions: Vec<RegionText>,
     latency: Option<LatencyText>,
+    disk_bytes: Option<Spanned<u64>>,
 }
 
 #[derive(Deserialize)]
@@ -134,6 +139,7 @@ impl Topology {
             name: parsed.name.into_inner(),
             regions: parsed.regions.into_iter().map(Region::from).collect(),
             latency: latency.unwrap_or_default(),
+            disk_bytes: parsed.disk_bytes.map(Spanned::into_inner),
         })
     }
 
@@ -142,7 +148,20 @@ impl Topology {
         let zones =
             ["a", "b", "c"].map(|name| Zone { name: name.to_owned(), nodes: nodes_per_zone });
         let region = Region { name: "local".to_owned(), zones: zones.to_vec() };
-        Self { name: "three-zones".to_owned(), regions: vec![region], latency: Latency::default() }
+        let (name, latency) = ("three-zones".to_owned(), Latency::default());
+        Self { name, regions: vec![region], latency, disk_bytes: None }
+    }
+
+    /// The arguments that give a node its disk's size. The default reserves would fill a small disk, so
+    /// it has no ballast, and is almost full with 2 % free and full with 1 %.
+    pub(crate) fn disk_arguments(&self) -> Vec<String> {
+        let Some(bytes) = self.disk_bytes else { return Vec::new() };
+        vec![
+            format!("--set=disk.bytes_max={bytes}"),
+            format!("--set=disk.almost_full_bytes={}", bytes / 50),
+            format!("--set=disk.full_bytes={}", bytes / 100),
+            "--set=disk.ballast_bytes=0".to_owned(),
+        ]
     }
 
     /// All nodes: the first of each zone, then the second of each, so that the first three are in
@@ -184,6 +203,12 @@ fn check(topology: &TopologyText) -> Result<(), (Range<usize>, String)> {
     if topology.regions.is_empty() {
         let problem = "there is no region: add a [[region]] with a name and at least one zone";
         return Err((topology.name.span(), problem.to_owned()));
+    }
+    if let Some(bytes) =
+        topology.disk_bytes.as_ref().filter(|it| !DISK_BYTES.contains(it.get_ref()))
+    {
+        let (min, max) = DISK_BYTES.into_inner();
+        return Err((bytes.span(), format!("disk_bytes must be from {min} to {max}")));
     }
     let (mut regions, mut zones) = (BTreeSet::new(), BTreeSet::new());
     let mut node_count = 0_u32;
@@ -322,6 +347,22 @@ mod tests {
         let unknown = Topology::parse("t.toml", &format!("{head}[latency]\njitter_ms = 1\n"));
         let text = unknown.expect_err("refused").to_string();
         assert!(text.starts_with("t.toml:6:1: unknown field `jitter_ms`"), "{text}");
+    }
+
+    #[test]
+    fn a_disk_size_is_read_unless_it_is_out_of_bounds() {
+        let text = |bytes: u64| {
+            format!(
+                "name = \"t\"\ndisk_bytes = {bytes}\n[[region]]\nname = \"r\"\n\
+                 zone = [{{ name = \"a\", nodes = 1 }}]\n"
+            )
+        };
+        let (min, max) = DISK_BYTES.into_inner();
+        for (valid, invalid) in [(min, min - 1), (max, max + 1)] {
+            assert_eq!(Topology::parse("t.toml", &text(valid)).unwrap().disk_bytes, Some(valid));
+            let expected = "t.toml:2:14: disk_bytes must be from 50000000 to 1000000000000";
+            check_error(&text(invalid), expected);
+        }
     }
 
     #[test]

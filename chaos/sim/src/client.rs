@@ -2,6 +2,7 @@
 //! what became of each write.
 
 mod deposed_leader;
+mod large_maps;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +24,9 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::history::{ABSENT, Action, Operation};
-use crate::node::{ADMIN_KEY, client_address};
+use crate::node::{ADMIN_KEY, client_address, zone};
 use crate::seams;
-use crate::sizes::is_directed;
+use crate::sizes::{has_large_maps, is_directed};
 use crate::world::{NODES, Phase, World};
 
 /// Clients at work at once.
@@ -129,8 +130,21 @@ pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
     }
     clients.resolve().await;
     clients.read_back().await;
+    if has_large_maps(world.seed) {
+        large_maps::store(&clients).await;
+    }
     world.enter(Phase::Settled);
     Ok(())
+}
+
+/// What `cluster headroom` says against the loss of a node's zone.
+pub(crate) async fn risks_of_losing(node: usize) -> Result<Vec<String>, String> {
+    let channel = seams::channel(&client_address(node))?;
+    let mut client = PlacementServiceClient::with_interceptor(channel, Key(ADMIN_KEY.into()));
+    let answer = client.get_headroom(admin_v1::GetHeadroomRequest {}).await;
+    let zones = answer.map_err(|status| status.to_string())?.into_inner().zones;
+    let found = zones.into_iter().find(|it| it.zone == zone(node));
+    found.map(|it| it.risks).ok_or_else(|| "its zone is not listed".to_owned())
 }
 
 /// Makes the account and waits until every shard leads.

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_consensus::hooks::{HookedLog, HookedState, Hooks};
@@ -30,9 +30,11 @@ const IDLE: Duration = Duration::from_millis(100);
 
 /// What survives a process.
 pub(crate) struct Disk {
-    pub(crate) state: Arc<MemoryState>,
+    state: Mutex<Arc<MemoryState>>,
     pub(crate) directory: TempDir,
     fs: Mutex<MemoryFs>,
+    /// The bytes that the files may take. The state takes none.
+    size_bytes: AtomicU64,
     running: Mutex<Option<RunningLog>>,
 }
 
@@ -51,11 +53,28 @@ impl Disk {
         let directory =
             if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };
         Ok(Self {
-            state: Arc::new(MemoryState::new()),
+            state: Mutex::new(Arc::new(MemoryState::new())),
             directory: directory?,
             fs: Mutex::default(),
+            size_bytes: AtomicU64::new(u64::MAX),
             running: Mutex::default(),
         })
+    }
+
+    /// Gives the disk the size at which so many bytes are free now.
+    pub(crate) fn resize(&self, free_bytes: u64) {
+        let fs = self.fs.lock();
+        fs.set_space(Some(free_bytes));
+        self.size_bytes.store(fs.kept_bytes() + free_bytes, Ordering::Relaxed);
+    }
+
+    /// Puts an empty disk of the same size in its place. No process may run.
+    pub(crate) fn replace(&self) -> std::io::Result<()> {
+        *self.fs.lock() = MemoryFs::new();
+        *self.state.lock() = Arc::new(MemoryState::new());
+        self.resize(self.size_bytes.load(Ordering::Relaxed));
+        std::fs::remove_dir_all(self.directory.path())?;
+        std::fs::create_dir(self.directory.path())
     }
 
     /// The log of the process that runs; `None` while none does.
@@ -99,9 +118,12 @@ impl Disk {
             }
         }
         *fs = fs.after_crash(random.random());
-        let batches = self.state.unsynced_batches();
+        // The cut may have lost or kept the allocation of any unsynced file.
+        fs.set_space(Some(self.size_bytes.load(Ordering::Relaxed).saturating_sub(fs.kept_bytes())));
+        let state = self.state.lock();
+        let batches = state.unsynced_batches();
         let survivors = if random.random_bool(0.5) { 0 } else { random.random_range(0..=batches) };
-        self.state.crash_keeping(survivors);
+        state.crash_keeping(survivors);
     }
 }
 
@@ -150,7 +172,7 @@ impl SimStores {
 
     /// The state as the node's mutants let it be.
     fn state(&self) -> Result<Arc<dyn StateStore>, NodeError> {
-        let state = Arc::clone(&self.world.sites[self.node].disk.state);
+        let state = Arc::clone(&self.world.sites[self.node].disk.state.lock());
         let opened = HookedState::open(state, self.hooks.clone());
         let opened = opened
             .map_err(|error| NodeError::Store { store: "state", reason: error.to_string() })?;
@@ -181,7 +203,7 @@ impl OpenStores for SimStores {
     }
 
     fn used_bytes(&self, _data_dir: &Path) -> u64 {
-        0
+        self.world.sites[self.node].disk.fs.lock().kept_bytes()
     }
 }
 

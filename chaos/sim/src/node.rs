@@ -24,6 +24,11 @@ pub(crate) fn host(node: usize) -> String {
     format!("n{}", node + 1)
 }
 
+/// The zone of a node.
+pub(crate) fn zone(node: usize) -> String {
+    format!("zone-{}", node + 1)
+}
+
 /// Where clients reach a node.
 pub(crate) fn client_address(node: usize) -> String {
     format!("{}:{CLIENT_PORT}", host(node))
@@ -34,7 +39,7 @@ fn config(world: &World, node: usize) -> NodeConfig {
     let peer = |node| format!("{}:{PEER_PORT}", host(node));
     NodeConfig {
         data_dir: world.sites[node].disk.directory.path().to_owned(),
-        zone: format!("zone-{}", node + 1),
+        zone: zone(node),
         client_address: any(CLIENT_PORT),
         peer_address: any(PEER_PORT),
         http_address: None,
@@ -56,8 +61,13 @@ fn config(world: &World, node: usize) -> NodeConfig {
             absent_ms: 3_000,
             ..PlacementSettings::default()
         },
-        // No ballast: the disk is never full here, and memory is dear.
-        disk: DiskConfig { ballast_bytes: 0, ..DiskConfig::default() },
+        // The disks have a few megabytes.
+        disk: DiskConfig {
+            almost_full_bytes: 128 << 10,
+            full_bytes: 64 << 10,
+            ballast_bytes: 0,
+            ..DiskConfig::default()
+        },
         ..NodeConfig::default()
     }
 }

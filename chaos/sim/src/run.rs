@@ -2,6 +2,7 @@
 
 mod recovery;
 mod gray;
+mod lost_disk;
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -195,7 +196,10 @@ fn make_world(seed: u64, options: Options) -> Arc<World> {
     };
     let sites = (0..NODES + usize::from(is_directed(seed))).map(site).collect();
     let sizes = Sizes::draw(seed, &mut random);
-    World::new(seed, options.mutant, sizes, sites, Trace::new(options.prints_events))
+    let world = World::new(seed, options.mutant, sizes, sites, Trace::new(options.prints_events));
+    let mut random = world.random("disks", 0);
+    world.sites.iter().for_each(|site| site.disk.resize(world.sizes.disk_bytes(&mut random)));
+    world
 }
 
 struct Run {
@@ -269,6 +273,9 @@ impl Run {
         }
         for fault in faults::gray_faults(self.world.seed) {
             self.survive(*fault)?;
+        }
+        if self.world.sizes.shards == SHARDS_FEW {
+            self.replace_disk()?;
         }
         self.wait_for_silence()?;
         self.settle()

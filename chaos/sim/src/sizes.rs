@@ -21,6 +21,11 @@ pub(crate) fn is_directed(seed: u64) -> bool {
     seed % 50 == 43
 }
 
+/// Whether a seed's clients end by storing `client::large_maps`.
+pub(crate) fn has_large_maps(seed: u64) -> bool {
+    seed % 10 == 5
+}
+
 /// What all nodes and clients of a run share.
 #[derive(Clone, Debug)]
 pub(crate) struct Sizes {
@@ -70,6 +75,11 @@ impl Sizes {
         let shards = if is_directed(seed) { 1 } else { shards };
         let service_time = Duration::from_micros(one_of(random, &[20, 100, 400]));
         Self { shards, service_time, map_bytes_max, log, consensus }
+    }
+
+    /// Draws the size of one node's disk, which holds whatever the clients write.
+    pub(crate) fn disk_bytes(&self, random: &mut StdRng) -> u64 {
+        u64::from(self.shards + 4) * random.random_range(6 << 20..24 << 20)
     }
 
     /// The bytes of the map that a write stores: the largest size, or that halved up to five times.

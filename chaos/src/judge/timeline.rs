@@ -7,7 +7,7 @@ use super::deaths::Death;
 use super::upgrade::RollbackCheck;
 use crate::events::{
     Canary, DrillEvent, Event, EventKind, FaultEvent, FaultStage, FloodEvent, LogRecovery,
-    RegionEvent, Resources, Sample, UnreadLog,
+    LossEvent, RegionEvent, Resources, Sample, UnreadLog,
 };
 use crate::report::{PhaseSpan, Second};
 
@@ -36,6 +36,7 @@ pub(super) struct Story {
     /// Splits, merges and moves, each from when it was asked for until it was seen through.
     shard_changes: Vec<(Range<u64>, [u64; 3])>,
     pub(super) floods: Vec<FloodEvent>,
+    pub(super) losses: Vec<LossEvent>,
     /// What happened to regions, by time.
     pub(super) regions: Vec<(u64, RegionEvent)>,
     /// Phases that the node binary could not run.
@@ -94,6 +95,7 @@ impl Story {
                 self.spared_logs.insert(*fault, nodes.clone());
             }
             EventKind::Flood(flood) => self.floods.push(flood.clone()),
+            EventKind::Loss(loss) => self.losses.push(loss.clone()),
             EventKind::Region(event) => self.regions.push((t_ns, event.clone())),
             EventKind::PhasesLeftOut { names } => self.phases_left_out.clone_from(names),
             EventKind::Failpoints { hits } => self.failpoints.clone_from(hits),

@@ -10,7 +10,8 @@ use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
 use super::{
-    Invariant, budget, deaths, drill, matrix, overload, promises, regions, resources, upgrade,
+    Invariant, budget, deaths, drill, headroom, matrix, overload, promises, regions, resources,
+    upgrade,
 };
 use crate::checker::{Findings, Violation, convergence};
 use crate::events::read_events;
@@ -118,6 +119,7 @@ fn assemble(
     overload::judge(story, &traffic, &asked, &mut findings);
     promises::judge(story, &mut findings);
     regions::judge(story, &mut findings);
+    headroom::judge(&story.losses, &mut findings);
     if asked.contains(&Invariant::ResourcesLevelOff) {
         resources::judge(&story.resources, &mut findings);
     }

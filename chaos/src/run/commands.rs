@@ -13,6 +13,7 @@ mod decommission;
 mod erasure;
 mod failover;
 mod flood;
+mod headroom;
 mod old_nodes;
 mod probe;
 mod recover;
@@ -30,6 +31,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use self::aliases::AliasAccount;
 use self::canary::Canary;
 use self::flood::FloodAccount;
+use self::headroom::AcceptedLoss;
 use super::pending_faults::PendingFaults;
 use super::{Run, waits};
 use crate::events::{EventKind, FailoverEvent, RegionEvent, SwitchoverEvent};
@@ -49,6 +51,7 @@ pub(super) struct Commands {
     aliases: Option<AliasAccount>,
     flood_account: Option<FloodAccount>,
     erasure_account: Option<Client>,
+    accepted_loss: Option<AcceptedLoss>,
 }
 
 /// How long one call of an administrator may take, retries included.
@@ -66,6 +69,7 @@ impl Commands {
             aliases: None,
             flood_account: None,
             erasure_account: None,
+            accepted_loss: None,
         }
     }
 
@@ -150,7 +154,9 @@ impl Commands {
             CommandKind::RefusedFinalize {} => upgrade::refused_finalize(run).await?,
             CommandKind::PauseScheduler {} => set_paused(run, true).await?,
             CommandKind::ResumeScheduler {} => set_paused(run, false).await?,
-            CommandKind::Check(that) => check::run(run, &that, &self.accounts, longest).await?,
+            CommandKind::Check(that) => {
+                check::run(run, &that, &self.accounts, &mut self.accepted_loss, longest).await?;
+            }
             CommandKind::Decommission {} => decommission::run(run, &mut self.rng, longest).await?,
         }
         Ok(())

@@ -162,6 +162,13 @@ pub enum Expectation {
         /// The size of each map.
         map_bytes: u32,
     },
+    /// `cluster headroom` says that a zone can be lost.
+    CanLose {
+        /// The zone.
+        zone: String,
+    },
+    /// What the phase's faults took from the zone of the last `can_lose` is rebuilt.
+    LossRebuilt {},
 }
 
 /// Anything that can be waited for.
@@ -298,6 +305,8 @@ impl fmt::Display for Expectation {
             Self::StatusFails { at } => write!(f, "the status fails at {}", at.join(", ")),
             Self::DrainWaits { node } => write!(f, "a drain of {node} waits"),
             Self::PairCatchesUp { region, .. } => write!(f, "the pair of {region} catches up"),
+            Self::CanLose { zone } => write!(f, "zone {zone} can be lost"),
+            Self::LossRebuilt {} => f.write_str("the loss is rebuilt"),
         }
     }
 }

@@ -330,6 +330,8 @@ fn check_expectation(
             at.iter().try_for_each(check)
         }
         Expectation::DrainWaits { node } => check(node),
+        Expectation::CanLose { zone } => Selector::Zone(Pick::Named(zone.clone())).check(places),
+        Expectation::LossRebuilt {} => Ok(()),
         Expectation::PairCatchesUp { map_bytes, .. } => {
             count("map_bytes", *map_bytes, u32::try_from(FEATURE_MAP_BYTES_MAX).unwrap_or(u32::MAX))
         }

@@ -19,7 +19,7 @@ pub(crate) fn two_one_one() -> Topology {
     let zones = zones.map(|(name, nodes)| Zone { name: name.to_owned(), nodes });
     let region = Region { name: "local".to_owned(), zones: zones.to_vec() };
     let (name, latency) = ("two-one-one".to_owned(), Latency::default());
-    Topology { name, regions: vec![region], latency }
+    Topology { name, regions: vec![region], latency, disk_bytes: None }
 }
 
 /// The ids of the nodes, in the cluster's order.

@@ -59,6 +59,11 @@ impl ElectionSafety {
         self.votes.retain(|(voter, of, _), _| (*voter, *of) != (node, group));
     }
 
+    /// A node's disk is replaced, and with it all its replicas.
+    pub fn saw_new_disk(&mut self, node: usize) {
+        self.votes.retain(|(voter, ..), _| *voter != node);
+    }
+
     /// Elections won so far.
     pub fn elections(&self) -> usize {
         self.leaders.len()

@@ -19,6 +19,8 @@ pub const SILENT_FOR: Duration = Duration::from_secs(4);
 pub const LEADERS_MOVED_WITHIN: Duration = Duration::from_secs(20);
 /// From a second after a node's connections have died until all replicas have caught up.
 pub const RECONNECTED_WITHIN: Duration = Duration::from_secs(5);
+/// From the replacement of a disk until its node has all replicas again.
+pub const REBUILT_WITHIN: Duration = Duration::from_secs(30);
 /// From the heal until no node has a health condition. Some last 30 s beyond their cause.
 pub const HEALTHY_WITHIN: Duration = Duration::from_secs(45);
 

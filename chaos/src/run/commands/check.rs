@@ -10,6 +10,7 @@ use futures::future::try_join_all;
 use tokio::time::sleep;
 
 use super::failover::unused_id_in;
+use super::headroom::AcceptedLoss;
 use super::upgrade::is_drained;
 use super::{CALL_DEADLINE, catch_up, probe};
 use crate::events::EventKind;
@@ -27,6 +28,7 @@ pub(super) async fn run(
     run: &Run,
     expectation: &Expectation,
     accounts: &[(String, Client)],
+    accepted_loss: &mut Option<AcceptedLoss>,
     longest: Duration,
 ) -> anyhow::Result<()> {
     let checked = match expectation {
@@ -45,6 +47,14 @@ pub(super) async fn run(
             ensure!(!clients.is_empty(), "no `create_account` in {region} came before it");
             catch_up::check(run, region, &clients, *map_bytes, longest).await
         }
+        Expectation::CanLose { zone } => {
+            *accepted_loss = None;
+            AcceptedLoss::wait_for(run, zone, longest).await.map(|it| *accepted_loss = Some(it))
+        }
+        Expectation::LossRebuilt {} => match accepted_loss.take() {
+            Some(loss) => return loss.check_rebuilt(run, longest).await,
+            None => Err(anyhow::anyhow!("no `can_lose` has held before it")),
+        },
     };
     if let Err(error) = checked {
         let text = format!("in the check that {expectation}: {error:#}");

@@ -45,6 +45,7 @@ impl Regions {
             name: name.to_owned(),
             regions: regions.collect(),
             latency: Latency::default(),
+            disk_bytes: None,
         };
         let total = topology.nodes().len();
         if NODES_MAX < total {
