@@ -17,13 +17,20 @@ use crate::feature_maps::map;
 const MAP_BYTES: usize = 800_000;
 const UNHEALTHY: i32 = 3;
 
+/// Each account has one shard, so that the shards are equally large.
 async fn store_maps(admin: &Rpc, shards: u32, maps: u64) {
-    let (name, id) = ("maps".to_owned(), request_id());
-    let request =
-        admin_v1::CreateAccountRequest { name, shards, request_id: id, ..Default::default() };
-    let account = admin.accounts().create_account(admin.request(request)).await.unwrap();
-    let rpc = admin.with_key(&account.into_inner().api_key);
-    for number in 0..maps {
+    let mut accounts = Vec::new();
+    for number in 0..shards {
+        let request = admin_v1::CreateAccountRequest {
+            name: format!("maps-{number}"),
+            shards: 1,
+            request_id: request_id(),
+            ..Default::default()
+        };
+        let account = admin.accounts().create_account(admin.request(request)).await.unwrap();
+        accounts.push(admin.with_key(&account.into_inner().api_key));
+    }
+    for (number, rpc) in (0..maps).zip(accounts.iter().cycle()) {
         let create_id = request_id();
         let created = until("an anchor", || rpc.create(geo_anchor(47.0, 8.0, 0.0), &create_id));
         let request = v1::SetFeatureMapRequest {
@@ -88,9 +95,9 @@ async fn check(disk_bytes: u64, shards: u32, maps: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: stores 70 large maps on six nodes"]
+#[ignore = "slow: stores 84 large maps on six nodes"]
 async fn small_disks_say_what_they_lack_for_a_lost_zone() {
-    check(62_000_000, 12, 70).await;
+    check(70_000_000, 12, 84).await;
 }
 
 /// The sizing guide's 65 GB at 1/200, and 25 MB for the log and the state.
