@@ -63,6 +63,7 @@ impl Cut {
             | FaultKind::Stop
             | FaultKind::Roll
             | FaultKind::Wipe
+            | FaultKind::Copy
             | FaultKind::BitFlip
             | FaultKind::TornTail
             | FaultKind::Reset

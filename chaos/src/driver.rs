@@ -7,6 +7,7 @@
 //!
 //! Not here: which faults there are and when (`fault`, `run`).
 
+mod copy;
 mod cuts;
 mod fabric;
 mod files;

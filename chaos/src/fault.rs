@@ -159,6 +159,7 @@ async fn begin(
             Seen { canary: Canary::None, detail: "one after the other".to_owned() }
         }
         FaultKind::Wipe => wipe(driver, &nodes).await?,
+        FaultKind::Copy => copy(driver, id, &nodes).await?,
         FaultKind::TornTail if fault.tears_log() => tail::tear(driver, &nodes).await?,
         FaultKind::BitFlip | FaultKind::TornTail => {
             active.damaged.clone_from(&nodes);
@@ -233,6 +234,7 @@ pub fn ends_processes(kind: FaultKind) -> bool {
                 | FaultKind::Stop
                 | FaultKind::Roll
                 | FaultKind::Wipe
+                | FaultKind::Copy
         )
 }
 
@@ -296,6 +298,25 @@ async fn wipe(driver: &ProcessDriver, nodes: &[String]) -> anyhow::Result<Seen> 
     }
     seen.detail.push_str("; disk emptied, restarted with a new node id");
     Ok(seen)
+}
+
+async fn copy(driver: &ProcessDriver, id: u32, nodes: &[String]) -> anyhow::Result<Seen> {
+    let (mut copies, mut refusals) = (Vec::new(), 0);
+    for node in nodes {
+        let copy = driver.copy(id, node).await?;
+        refusals += usize::from(driver.is_refused(&copy, node).await?);
+        copies.push(copy);
+    }
+    driver.kill(nodes)?;
+    for (copy, node) in copies.iter().zip(nodes) {
+        refusals += usize::from(driver.is_refused(copy, node).await?);
+        std::fs::remove_dir_all(&copy.data_dir)?;
+    }
+    let starts = 2 * nodes.len();
+    Ok(Seen::of(
+        refusals == starts,
+        format!("{refusals} of {starts} starts of a copy were refused"),
+    ))
 }
 
 async fn stop(driver: &ProcessDriver, nodes: &[String]) -> anyhow::Result<Seen> {
@@ -549,7 +570,7 @@ impl ActiveFault {
         if !self.spared.is_empty() {
             events.append(EventKind::LogsSpared { fault: self.id, nodes: self.spared.clone() })?;
         }
-        let down = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::Stop];
+        let down = [FaultKind::Kill, FaultKind::PowerLoss, FaultKind::Stop, FaultKind::Copy];
         let starts = self.nodes.iter().map(|node| {
             let is_hit = others.iter().any(|other| other.nodes.contains(node));
             let said = self.last_said.get(node);

@@ -6,6 +6,7 @@
 //!
 //! Not here: deciding when a cluster is caught up (ask it through `client`).
 
+mod copy;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -587,6 +588,7 @@ impl ProcessCluster {
             }
         }
         command
+            .args(self.config.topology.disk_arguments())
             .args(&self.config.node_arguments)
             .args(extras.arguments)
             .envs(self.config.node_environment.iter().cloned())

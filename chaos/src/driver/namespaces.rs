@@ -90,6 +90,7 @@ pub(super) fn cannot(kind: FaultKind) -> Option<&'static str> {
         | FaultKind::Stop
         | FaultKind::Roll
         | FaultKind::Wipe
+        | FaultKind::Copy
         | FaultKind::BitFlip
         | FaultKind::TornTail
         | FaultKind::Isolate

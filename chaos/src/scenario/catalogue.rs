@@ -19,6 +19,8 @@ pub enum FaultKind {
     Roll,
     /// Killed, its disk emptied, started again as nobody.
     Wipe,
+    /// A copy of its directory is started beside it, and again once it is killed; healed by a start.
+    Copy,
     /// Killed, some bits of a file flipped, started again.
     BitFlip,
     /// Killed, the end of a file cut off, started again.
@@ -185,6 +187,7 @@ rows! {
     Stop "stop" [] false false "The node is shut down gracefully, and later restarted.";
     Roll "roll" [] false false "The nodes are restarted one at a time, each when the previous one is ready.";
     Wipe "wipe" [] false false "The node is killed, its data is deleted, and it is restarted with a new node id.";
+    Copy "copy" [] false false "A copy of the node's data directory is started beside it, and again after the node is killed. It must exit both times. The node is later restarted.";
     BitFlip "bit_flip" ["count" "file"] false false "The node is killed, bits in one of its files are flipped, and it is restarted.";
     TornTail "torn_tail" ["count" "file"] false false "The node is killed, one of its files is truncated, and it is restarted. The log loses only unsynced data, which needs a dev or chaos build.";
     Isolate "isolate" [] false true "The node is partitioned from all other nodes and from clients.";

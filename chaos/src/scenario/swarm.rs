@@ -46,6 +46,7 @@ pub(super) const ONLY_IF_NAMED: &[FaultKind] = &[
     FaultKind::DropLargeOut,
     FaultKind::Narrow,
     FaultKind::DeadConnections,
+    FaultKind::Copy,
 ];
 
 impl SwarmConfig {

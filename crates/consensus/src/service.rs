@@ -27,7 +27,7 @@ use crate::format::wire::{
     VoteMessage, WireError,
 };
 use crate::host::Host;
-use crate::host::{failover, initial_snapshot, recovery};
+use crate::host::{copy_check, failover, initial_snapshot, recovery};
 use crate::replica::{Replica, map_fetch, read_quorum};
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
@@ -76,7 +76,8 @@ impl PeerEndpoint {
         Self { host }
     }
 
-    fn check_hello(&self, hello: &PeerHello) -> Result<(NodeId, Permit), Status> {
+    async fn check_hello(&self, hello: &PeerHello) -> Result<(NodeId, Permit), Status> {
+        copy_check::check_sender(&self.host, hello).await?;
         let checked = self.host.peers().check_hello(hello);
         let permit = checked.map_err(|reason| self.host.refuse_hello(hello, reason))?;
         Ok((NodeId(hello.node_id), permit))
@@ -123,7 +124,7 @@ fn answer_probe(host: &Host, probe: &LinkMessage) -> LinkMessage {
 /// Reads one link's frames and hands their messages on, in order.
 async fn serve_link(
     host: Host,
-    from: NodeId,
+    (from, address): (NodeId, String),
     permit: Permit,
     mut frames: Streaming<LinkFrame>,
     answers: Answers,
@@ -146,7 +147,7 @@ async fn serve_link(
             }
         };
         let Some(Ok(frame)) = frame else { return };
-        if host.check_raft_peer(from).is_err() {
+        if host.check_raft_peer(from).is_err() || !host.peers().is_at(from, &address) {
             return;
         }
         for message in frame.messages {
@@ -437,14 +438,16 @@ impl PeerService for PeerEndpoint {
             .next()
             .filter(|message| MessageKind::from_number(message.kind) == Some(MessageKind::Hello))
             .ok_or_else(|| Status::invalid_argument("the link began without a handshake"))?;
-        let (peer, permit) = self.check_hello(&decode_hello(hello.content.clone())?)?;
+        let caller = decode_hello(hello.content.clone())?;
+        let (peer, permit) = self.check_hello(&caller).await?;
         self.host.check_raft_peer(peer)?;
         self.host.peers().redial(peer);
         let own = self.host.peers().hello(peer).encode_to_vec().into();
         let hello = answer_to(&hello, MessageKind::Hello, own);
         let (answers, queue) = mpsc::channel(ANSWERS_MAX);
+        let from = (peer, caller.address);
         let serve =
-            serve_link(self.host.clone(), peer, permit.clone(), frames, answers, receipt_due);
+            serve_link(self.host.clone(), from, permit.clone(), frames, answers, receipt_due);
         tokio::spawn(permit.unless_outdated(serve));
         Ok(Response::new(Box::pin(answer_frames(hello, queue))))
     }
@@ -458,7 +461,7 @@ impl PeerService for PeerEndpoint {
             .next()
             .await
             .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))??;
-        let (peer, permit) = self.check_hello(&decode_hello(first.hello.clone())?)?;
+        let (peer, permit) = self.check_hello(&decode_hello(first.hello.clone())?).await?;
         self.host.check_raft_peer(peer)?;
         let group = GroupId { shard: first.shard_id, incarnation: first.incarnation };
         let replica = self
@@ -480,7 +483,7 @@ impl PeerService for PeerEndpoint {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallReply>, Status> {
         let call = request.into_inner();
         let caller = decode_hello(call.hello)?;
-        let (from, permit) = self.check_hello(&caller)?;
+        let (from, permit) = self.check_hello(&caller).await?;
         self.host.check_member(from)?;
         let kind = CallKind::from_number(call.kind)
             .ok_or_else(|| Status::unimplemented("unknown kind of call"))?;

@@ -11,6 +11,7 @@
 //! may wait up to `HOLD` so that those of all groups share a frame. Queues are bounded; when one
 //! is full, or the link is down, a question fails at once.
 
+pub(crate) mod address;
 pub(crate) mod call;
 mod channel;
 pub(crate) mod fencing;
@@ -84,6 +85,10 @@ pub(crate) struct Peers {
 pub(crate) struct Place {
     node_id: NodeId,
     address: ArcSwap<String>,
+    /// Its address in the catalog, when that was last read.
+    registered: Mutex<String>,
+    /// Held while it is asked at `address` because it has announced another one.
+    moving: Arc<tokio::sync::Mutex<()>>,
     /// Whether its host refused the last attempt to connect: its process has ended.
     refuses: AtomicBool,
     /// The protocol version agreed in its last handshake; 0 before the first.
@@ -150,7 +155,7 @@ impl Peers {
     }
 
     /// Checks a peer's handshake, stores its failover records and its format stamp, and notes where
-    /// that peer lives.
+    /// that peer lives. The address of a caller must have passed [`Self::move_peer`].
     ///
     /// # Errors
     /// Which field does not fit.
@@ -264,7 +269,9 @@ impl Peers {
             let address = ArcSwap::from_pointee(address.to_owned());
             let refuses = AtomicBool::new(false);
             let (protocol, liveness) = (0.into(), Arc::default());
-            let place = Arc::new(Place { node_id: node, address, refuses, protocol, liveness });
+            let (node_id, (registered, moving)) = (node, Default::default());
+            let place = Place { node_id, address, registered, moving, refuses, protocol, liveness };
+            let place = Arc::new(place);
             let stream =
                 |class| LinkStream::start(self.clone(), place.clone(), class, self.messages_max);
             Arc::new(Peer {

@@ -51,14 +51,18 @@ pub enum NodeError {
     Join(#[from] JoinError),
     /// The node runs elsewhere.
     #[error(
-        "node {node} runs at {address}: this data directory is a copy of its own, start with an \
-         empty one"
+        "node {node} runs at {address}, or has run there: this data directory is a copy of its own, \
+         and stays refused. Start with an empty one, and make staging from a backup. Only if the \
+         other machine is gone for good and no directory is newer than this one, delete {}",
+        marker.display()
     )]
     Copied {
         /// The node.
         node: NodeId,
         /// Where peers reach it.
         address: String,
+        /// The file that keeps this directory refused.
+        marker: PathBuf,
     },
     /// It was started for salvage, and no failover is known to name it.
     #[error(

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::output::{self, Format};
 use anchorhold_server::telemetry::log_queue;
-use anchorhold_server::{Node, NodeConfig, NodeSeams};
+use anchorhold_server::{Node, NodeConfig, NodeError, NodeSeams};
 use anyhow::Context as _;
 use clap::Args;
 use toml::{Table, Value};
@@ -157,7 +157,7 @@ async fn serve(args: &StartArgs, config: NodeConfig) -> anyhow::Result<()> {
     // From here on SIGHUP no longer ends the process. One that comes during the start is kept.
     let mut hang_up = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
     let node = tokio::select! {
-        node = Node::build(config, seams) => node.context("the node cannot start")?,
+        node = Node::build(config, seams) => node.map_err(with_exit).context("the node cannot start")?,
         () = &mut stop => return Ok(()),
     };
     drop(starting);
@@ -172,6 +172,14 @@ async fn serve(args: &StartArgs, config: NodeConfig) -> anyhow::Result<()> {
         traces.stop().await;
     }
     Ok(())
+}
+
+/// A copy gets the exit code after which a supervisor does not start it again.
+fn with_exit(error: NodeError) -> anyhow::Error {
+    if matches!(error, NodeError::Copied { .. }) {
+        return Failure::new(Exit::Usage, error.to_string(), "").into();
+    }
+    error.into()
 }
 
 /// Reads the configuration again, as at the start, and applies what can change while a node runs.

@@ -5,6 +5,7 @@
 //! founds a second cluster, where the first one looks for it. A directory that was copied makes two nodes of
 //! one: two votes in each of its groups that count as one.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use tonic::{Code, Status};
 
 use crate::config::Identity;
 use crate::host::Host;
-use crate::seams::{Seams, StoredFailovers, StoredFormat};
+use crate::seams::{Dial, Offload, StoredFailovers, StoredFormat};
+use crate::transport::address::ANSWER_MAX;
 use crate::transport::fencing::Fencing;
 use crate::transport::rejection::{FAILOVERS, HAS_LEFT};
 use crate::transport::stamp::Stamp;
@@ -31,8 +33,6 @@ const SAME_NODE: &[u8] = b"same node";
 const SOUGHT_FOR: Duration = Duration::from_secs(10);
 /// A cluster of this age may have been created by mistake, whatever its size.
 const NEW_CLUSTER_MS: u64 = 10 * 60 * 1_000;
-/// How long a node may take to say that it is there.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 fn refuse(reason: impl Into<String>, details: &'static [u8]) -> Status {
     Status::with_details(Code::FailedPrecondition, reason, Bytes::from_static(details))
@@ -121,18 +121,35 @@ impl Host {
 
 /// Whether another process that is the same node answers at an address (`host:port`): one of the two runs on
 /// a copy of the other's directory.
-pub async fn runs_at(identity: &Identity, address: &str, seams: &Seams) -> bool {
-    let Ok(channel) = seams.dial.channel(identity.node_id, address) else { return false };
-    let offload = seams.offload.clone();
-    let fencing = Fencing::new(identity.node_id, String::new(), StoredFailovers::none(), offload);
-    let stamp = Stamp::new(StoredFormat::oldest(), seams.offload.clone());
-    let peers = Peers::new(identity.clone(), String::new(), seams.dial.clone(), 1, fencing, stamp);
+pub async fn runs_at(
+    identity: &Identity,
+    address: &str,
+    dial: &Arc<dyn Dial>,
+    offload: &Arc<dyn Offload>,
+) -> bool {
+    let refusal = ask_same_node(identity, address, "", dial, offload).await;
+    refusal.is_some_and(|refusal| refusal.details() == SAME_NODE)
+}
+
+/// Calls this same node at an address, announcing `own_address` unless that is empty. Returns the refusal.
+pub(super) async fn ask_same_node(
+    identity: &Identity,
+    address: &str,
+    own_address: &str,
+    dial: &Arc<dyn Dial>,
+    offload: &Arc<dyn Offload>,
+) -> Option<Status> {
+    let channel = dial.channel(identity.node_id, address).ok()?;
+    let fencing =
+        Fencing::new(identity.node_id, String::new(), StoredFailovers::none(), offload.clone());
+    let stamp = Stamp::new(StoredFormat::oldest(), offload.clone());
+    let peers =
+        Peers::new(identity.clone(), own_address.to_owned(), dial.clone(), 1, fencing, stamp);
     let request = CallRequest {
         hello: peers.hello(identity.node_id).encode_to_vec().into(),
         kind: CallKind::Vitals.number(),
         content: Bytes::new(),
     };
     let mut client = PeerClient::new(channel);
-    let answer = tokio::time::timeout(ANSWER_MAX, client.call(request)).await;
-    matches!(answer, Ok(Err(refusal)) if refusal.details() == SAME_NODE)
+    tokio::time::timeout(ANSWER_MAX, client.call(request)).await.ok()?.err()
 }

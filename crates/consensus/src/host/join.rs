@@ -16,8 +16,8 @@ use tonic::{Code, Status};
 
 use crate::config::Identity;
 use crate::format::protocol::{self, ProtocolError};
-use crate::host::catalog_recovery;
 use crate::host::{ANNOUNCE_TIMEOUT, Host, NodeRegistration};
+use crate::host::{catalog_recovery, copy_check};
 use crate::read::ReadLevel;
 use crate::seams::Seams;
 use crate::transport::fencing;
@@ -144,12 +144,16 @@ async fn search(host: Host, node: NodeRegistration, addresses: Vec<String>) {
             for (_, channel) in nodes_at(address, &host.parts().seams).await {
                 let Ok(channel) = channel else { continue };
                 let asked = send(channel, Some(cluster_id), instance, &node);
-                let Ok(Ok(reply)) = tokio::time::timeout(ONE_ANSWER_MAX, asked).await else {
+                let Ok(reply) = tokio::time::timeout(ONE_ANSWER_MAX, asked).await else { continue };
+                let Ok(reply) = reply.inspect_err(|it| host.peers().belonging.heed(it)) else {
                     continue;
                 };
                 let before = host.peers().addresses();
                 for peer in &reply.peers {
-                    host.learn_peer(NodeId(peer.node_id), &peer.address);
+                    let id = NodeId(peer.node_id);
+                    if host.peers().get(id).is_none_or(|known| !known.control.is_connected()) {
+                        host.learn_peer(id, &peer.address);
+                    }
                 }
                 // Tried at once: the next one may know older addresses, which would take the place of these.
                 if host.peers().addresses() != before && catalog_answers(&host).await {
@@ -160,7 +164,7 @@ async fn search(host: Host, node: NodeRegistration, addresses: Vec<String>) {
     }
 }
 
-async fn catalog_answers(host: &Host) -> bool {
+pub(super) async fn catalog_answers(host: &Host) -> bool {
     // Who led it last is known after a restart, too, and says nothing.
     let catalog = host.catalog_replica();
     catalog.read_barrier(ReadLevel::Linearizable, SEARCH_PAUSE).await.is_ok()
@@ -178,7 +182,8 @@ async fn catch_up_with_failovers(host: &Host) {
 
 async fn ask(channel: Channel, instance: u128, node: &NodeRegistration) -> Result<Joined, String> {
     let format = check_protocol(channel.clone()).await?.min.max(protocol::SUPPORTED.min);
-    let reply = send(channel, None, instance, node).await?;
+    let reply = send(channel, None, instance, node).await;
+    let reply = reply.map_err(|status| status.message().to_owned())?;
     let cluster_id: [u8; 16] =
         reply.cluster_id.as_ref().try_into().map_err(|_| "the cluster id is not 16 bytes")?;
     let identity = Identity {
@@ -213,7 +218,7 @@ async fn send(
     cluster_id: Option<u128>,
     instance: u128,
     node: &NodeRegistration,
-) -> Result<JoinReply, String> {
+) -> Result<JoinReply, Status> {
     let request = JoinRequest {
         cluster_id: cluster_id.map(|id| Bytes::copy_from_slice(&id.to_be_bytes())),
         instance: Bytes::copy_from_slice(&instance.to_be_bytes()),
@@ -224,8 +229,7 @@ async fn send(
         version: node.version.clone(),
         protocol: Some(protocol::SUPPORTED),
     };
-    let reply = PeerClient::new(channel).join(request).await;
-    Ok(reply.map_err(|status| status.message().to_owned())?.into_inner())
+    Ok(PeerClient::new(channel).join(request).await?.into_inner())
 }
 
 impl NodeRegistration {
@@ -288,6 +292,9 @@ impl Host {
         }
         let instance = u128::from_be_bytes(instance);
         let member = self.catalog().borrow().node_by_instance(instance).map(|node| node.node_id);
+        if let Some(member) = member {
+            copy_check::check_address(self, member, &node.peer_address).await?;
+        }
         let node_id = match member.filter(|_| request.cluster_id.is_some()) {
             // It looks for the others. What is new about it is told once the catalog has a leader.
             Some(node_id) => node_id,
@@ -368,6 +375,9 @@ impl Host {
                 })
             };
             if known.as_ref() == Some(self.registration()) {
+                return;
+            }
+            if known.is_some() && !copy_check::may_register(&self).await {
                 return;
             }
             let command = self.registration().command(self.identity().instance);

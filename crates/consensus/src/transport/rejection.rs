@@ -6,12 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tonic::Status;
 
 /// Details of a refusal: who calls has left the cluster.
 pub(crate) const HAS_LEFT: &[u8] = b"has left";
 /// Details of a refusal begin with this, and go on with the encoded handshake of the node that refuses.
 pub(crate) const FAILOVERS: &[u8] = b"failovers";
+/// Details of a refusal begin with this, and go on with the address of the node of which the caller is a copy.
+pub(crate) const RUNS_AT: &[u8] = b"runs at ";
 
 /// What others have said of this node's place.
 #[derive(Default)]
@@ -21,6 +24,8 @@ pub(crate) struct Belonging {
     pub(crate) sought: Mutex<Option<(Duration, String)>>,
     /// Whether that has happened in the first minutes of this node's cluster.
     pub(crate) was_sought_when_new: AtomicBool,
+    /// Where this node runs, if this process is a copy of it.
+    pub(crate) original: watch::Sender<Option<String>>,
 }
 
 impl Belonging {
@@ -28,7 +33,14 @@ impl Belonging {
     pub(crate) fn heed(&self, refusal: &Status) {
         if refusal.details() == HAS_LEFT {
             self.note_leave();
+        } else if let Some(address) = refusal.details().strip_prefix(RUNS_AT) {
+            self.note_copy(&String::from_utf8_lossy(address));
         }
+    }
+
+    /// Notes that this process is a copy of the node at an address.
+    pub(crate) fn note_copy(&self, address: &str) {
+        self.original.send_replace(Some(address.to_owned()));
     }
 
     /// Notes that this node has left the cluster.

@@ -245,7 +245,8 @@ async fn run(
         // Read before the handshake is made, so that a stamp which it lacks ends the link.
         let stamp = peers.stamp.version();
         let redial = place.liveness.redial.notified();
-        let connected = connect(&peers, &place).await;
+        let address = place.address.load_full();
+        let connected = connect(&peers, &place, &address).await;
         match connected {
             Ok((permit, frames, answers)) => {
                 backoff = BACKOFF.0;
@@ -257,7 +258,8 @@ async fn run(
                     drop(frames.try_send(LinkFrame { messages }));
                 }
                 shared.is_connected.store(true, Ordering::Relaxed);
-                let is_current = || peers.stamp.version() == stamp;
+                let is_current =
+                    || peers.stamp.version() == stamp && *place.address.load() == address;
                 place.liveness.note_connected();
                 let exchange = exchange(&mut queue, frames, answers, &shared, &place, is_current);
                 let closed = permit.unless_outdated(exchange).await;
@@ -287,10 +289,11 @@ async fn run(
 async fn connect(
     peers: &Arc<Peers>,
     place: &Place,
+    address: &str,
 ) -> Result<(Permit, mpsc::Sender<LinkFrame>, tonic::Streaming<LinkFrame>), Down> {
     // Taken before the handshake is made, so that a record which it lacks ends the link.
     let permit = peers.fencing.permit(place.node_id).map_err(|error| error.to_string())?;
-    let channel = place.dial(peers.dialer())?;
+    let channel = peers.dialer().channel(place.node_id, address)?;
     let mut client = PeerClient::new(channel)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -313,6 +316,9 @@ async fn connect(
             .map_err(|status| Down::of_status(&status))?
             .into_inner();
         let first = answers.next().await.ok_or_else(|| "the peer closed the link".to_owned())?;
+        if !peers.is_at(place.node_id, address) {
+            return Err("the peer has moved meanwhile".to_owned().into());
+        }
         check_answer(peers, &first.map_err(|status| status.message().to_owned())?)?;
         Ok((permit, frames, answers))
     };

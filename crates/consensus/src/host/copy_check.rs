@@ -1,0 +1,191 @@
+//! Decides which of two processes goes on when one node's directory runs in two places.
+//!
+//! The one whose address is in the catalog does, and only a quorum of the catalog says so: a peer that
+//! lags must not end the right one. `docs/internals/replication.md` lists the checks.
+//!
+//! Not here: asking at a peer's known address (`transport::address`), keeping the verdict (`server`).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anchorhold_model::NodeId;
+use anchorhold_model::catalog::CatalogState;
+use anchorhold_proto::peer_v1::PeerHello;
+use futures::future::join_all;
+use tonic::{Code, Status};
+
+use crate::host::identity_check::{ask_same_node, runs_at};
+use crate::host::join::catalog_answers;
+use crate::host::registry::Registry;
+use crate::host::{Host, HostStart};
+use crate::seams::Seams;
+use crate::transport::rejection::RUNS_AT;
+
+/// Between two looks at the former addresses, or at a registration that is not this node's.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits for the catalog's current state before it registers. Its replica may be broken.
+const CATCH_UP_MAX: Duration = Duration::from_secs(30);
+/// How many of the latest former addresses are looked at.
+const FORMER_MAX: usize = 3;
+/// A node that has run for so long with a quorum stays when a copy of it calls from another cluster.
+const SETTLED_AFTER: Duration = Duration::from_secs(60);
+
+/// Where this node's directory has run.
+pub(super) struct AddressHistory {
+    /// The addresses that it has left, the latest first.
+    former: Vec<String>,
+    /// The addresses that it may have given to the catalog. Any other one is a copy's.
+    expected: Vec<String>,
+    /// Whether `expected` is complete. It is not if the history was lost, until this node has registered.
+    is_complete: AtomicBool,
+    started: Duration,
+}
+
+impl AddressHistory {
+    pub(super) fn new(start: &HostStart, registry: &Registry) -> Self {
+        let catalog = registry.catalog().borrow().clone();
+        let registered =
+            catalog.nodes.get(&start.identity.node_id).map(|it| it.peer_address.clone());
+        let own = start.peers.iter().filter(|(node, _)| *node == start.identity.node_id);
+        let own: Vec<String> = own.map(|(_, address)| address.clone()).collect();
+        let mut former = Vec::new();
+        for address in own.iter().rev().filter(|it| **it != start.node.peer_address) {
+            if former.len() < FORMER_MAX && !former.contains(address) {
+                former.push(address.clone());
+            }
+        }
+        // The catalog does not go back to what was before the first entry, which it has had.
+        let since = own.iter().skip(1).position(|address| *address == own[0]);
+        let expected = own.iter().skip(since.map_or(0, |index| index + 1)).cloned();
+        let expected = expected.chain(registered).chain([start.node.peer_address.clone()]);
+        let is_complete = AtomicBool::new(!own.is_empty());
+        let started = registry.parts().seams.clock.monotonic();
+        Self { former, expected: expected.collect(), is_complete, started }
+    }
+}
+
+impl Host {
+    /// Where this node runs, if this process was found to be a copy of it.
+    pub fn original(&self) -> tokio::sync::watch::Receiver<Option<String>> {
+        self.peers().belonging.original.subscribe()
+    }
+}
+
+fn registered(host: &Host, node: NodeId) -> Option<String> {
+    host.catalog().borrow().nodes.get(&node).map(|node| node.peer_address.clone())
+}
+
+/// Refuses a process because its node runs at `address`: for good, if the catalog's quorum agrees.
+async fn refusal(host: &Host, node: NodeId, address: &str) -> Status {
+    let is_final =
+        catalog_answers(host).await && registered(host, node).as_deref() == Some(address);
+    let details = if is_final { [RUNS_AT, address.as_bytes()].concat() } else { Vec::new() };
+    let message = format!("node {node} runs at {address}");
+    Status::with_details(Code::FailedPrecondition, message, details.into())
+}
+
+/// Takes the address that a peer announces.
+///
+/// # Errors
+/// If the peer still answers at another one.
+pub(super) async fn check_address(host: &Host, node: NodeId, address: &str) -> Result<(), Status> {
+    // A peer behind a fence is refused anyway, and must hear of that at once.
+    if host.peers().is_at(node, address) || host.peers().fencing.permit(node).is_err() {
+        return Ok(());
+    }
+    match Box::pin(host.peers().move_peer(node, address)).await {
+        Ok(()) => Ok(()),
+        Err(known) => Err(Box::pin(refusal(host, node, &known)).await),
+    }
+}
+
+/// Checks the address in a handshake, before anything else in it is believed.
+///
+/// # Errors
+/// If its sender runs in two places, or is this node.
+pub(crate) async fn check_sender(host: &Host, hello: &PeerHello) -> Result<(), Status> {
+    let (own, own_address) = (host.identity(), &host.registration().peer_address);
+    if hello.cluster_id != own.cluster_id.to_be_bytes()[..] || hello.target_node_id != own.node_id.0
+    {
+        return Ok(());
+    }
+    if hello.node_id != own.node_id.0 {
+        return check_address(host, NodeId(hello.node_id), &hello.address).await;
+    }
+    if !hello.address.is_empty() && hello.address != *own_address {
+        // The sender has moved away from here, and a quorum has registered it: see `look_back`.
+        let age = host.parts().seams.clock.monotonic().saturating_sub(host.inner.history.started);
+        if SETTLED_AFTER <= age && host.original().borrow().is_none() {
+            let refusal = Box::pin(refusal(host, own.node_id, own_address)).await;
+            if !refusal.details().is_empty() {
+                return Err(refusal);
+            }
+        }
+        host.peers().belonging.note_copy(&hello.address);
+    }
+    Ok(())
+}
+
+/// Whether this node may give its address to the catalog: not if a later copy of it has registered.
+pub(super) async fn may_register(host: &Host) -> bool {
+    let (history, clock) = (&host.inner.history, &host.parts().seams.clock);
+    let give_up = clock.monotonic() + CATCH_UP_MAX;
+    while host.original().borrow().is_none() {
+        let is_current = catalog_answers(host).await;
+        let other = registered(host, host.identity().node_id).filter(|address| {
+            history.is_complete.load(Ordering::Relaxed) && !history.expected.contains(address)
+        });
+        match other {
+            Some(address) if is_current => host.peers().belonging.note_copy(&address),
+            None if is_current || give_up <= clock.monotonic() => {
+                return host.original().borrow().is_none();
+            }
+            Some(_) | None => tokio::time::sleep(CHECK_INTERVAL / 10).await,
+        }
+    }
+    false
+}
+
+/// Registers this node, and looks again whenever the catalog has another address for it.
+pub(crate) async fn keep_registered(host: Host, mut found: Option<String>) {
+    let mut catalog = host.catalog();
+    loop {
+        host.clone().found_and_announce(found.take()).await;
+        host.inner.history.is_complete.store(true, Ordering::Relaxed);
+        let (node, own) = (host.identity().node_id, &host.registration().peer_address);
+        let is_other = |state: &Arc<CatalogState>| {
+            state.nodes.get(&node).is_some_and(|it| it.peer_address != *own)
+        };
+        if catalog.wait_for(is_other).await.is_err() {
+            return;
+        }
+        if !may_register(&host).await {
+            return;
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Tells an old machine at a former address where this node is now. If all nodes have moved, no peer would.
+pub(crate) async fn look_back(host: Host) {
+    let former = &host.inner.history.former;
+    while !former.is_empty() && host.original().borrow().is_none() {
+        let looks: Vec<_> = former.iter().map(|address| look_at(&host, address)).collect();
+        join_all(looks).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn look_at(host: &Host, address: &str) {
+    let (identity, Seams { dial, offload, .. }) = (host.identity(), &host.parts().seams);
+    let own = &host.registration().peer_address;
+    // First without an address: a node of another cluster would take itself for misplaced.
+    if runs_at(identity, address, dial, offload).await
+        && catalog_answers(host).await
+        && registered(host, identity.node_id).as_ref() == Some(own)
+        && let Some(refusal) = ask_same_node(identity, address, own, dial, offload).await
+    {
+        host.peers().belonging.heed(&refusal);
+    }
+}

@@ -1,0 +1,216 @@
+//! One node's directory runs in two places, and nodes move to other addresses.
+
+use std::cell::RefCell;
+use std::fs;
+use std::net::TcpListener;
+use std::process::Child;
+use std::time::Duration;
+
+use anchorhold_cluster::{LaunchConfig, NodeExtras, NodeState, ProcessCluster, Topology};
+use anchorhold_tests::binary;
+use anchorhold_tests::cluster::reserve_nodes;
+use anchorhold_tests::wait::{LIVENESS_MAX, until};
+
+const USAGE: i32 = 2;
+const STOPPED_ITSELF: i32 = 70;
+
+/// A cluster with TLS, of one node or of three.
+struct Site {
+    cluster: ProcessCluster,
+    nodes: Vec<NodeState>,
+    _directory: tempfile::TempDir,
+}
+
+/// A process beside those of the cluster, killed when this is dropped.
+struct Machine(RefCell<Child>);
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        drop(self.0.get_mut().kill());
+        drop(self.0.get_mut().wait());
+    }
+}
+
+impl Site {
+    async fn start(nodes: usize) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let mut topology = Topology::three_zones(1);
+        topology.regions[0].zones.truncate(nodes);
+        let mut cluster = ProcessCluster::prepare(LaunchConfig {
+            binary: binary::anchorhold().unwrap(),
+            topology,
+            data_dir: directory.path().to_owned(),
+            node_arguments: vec!["--set=disk.ballast_bytes=0".to_owned()],
+            node_environment: Vec::new(),
+            ready_timeout: LIVENESS_MAX,
+            is_temporary: false,
+        })
+        .unwrap();
+        cluster.enable_tls().unwrap();
+        cluster.start_all(|_| {}).await.unwrap();
+        let site = Self { nodes: cluster.state().unwrap().nodes, cluster, _directory: directory };
+        for reader in &site.nodes {
+            for node in &site.nodes {
+                site.registered(reader, &node.peer_address.to_string()).await;
+            }
+        }
+        site
+    }
+
+    /// Kills a node, and copies its directory to another machine.
+    fn move_away(&mut self, index: usize) -> NodeState {
+        let node = &self.nodes[index];
+        self.cluster.kill_node(&node.name).unwrap();
+        node.copy_as(&format!("{}-moved", node.name)).unwrap()
+    }
+
+    fn run(&self, node: &NodeState) -> Machine {
+        fs::write(&node.log_file, "").unwrap();
+        Machine(self.cluster.start_beside(node).unwrap().into())
+    }
+
+    fn give(&mut self, node: &NodeState, argument: String) {
+        let extras = NodeExtras { arguments: vec![argument], ..NodeExtras::default() };
+        self.cluster.set_extras(&node.name, extras);
+    }
+
+    /// Waits until the catalog of `reader` has an address.
+    async fn registered(&self, reader: &NodeState, address: &str) {
+        until("the catalog has the address", || async {
+            let text = fs::read_to_string(reader.data_dir.join("peers")).unwrap_or_default();
+            let peers: Vec<(u64, String)> =
+                serde_json::from_str(text.lines().next().unwrap_or("[]")).unwrap();
+            // The node's own history follows the catalog's entries.
+            let count = self.nodes.len();
+            let has_it = count < peers.len() && peers[..count].iter().any(|it| it.1 == address);
+            if has_it { Ok(()) } else { Err(peers) }
+        })
+        .await;
+    }
+
+    /// Starts a node, and waits until it serves at its address.
+    async fn serve(&self, node: &NodeState) -> Machine {
+        let machine = self.run(node);
+        node.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+        self.registered(node, &node.peer_address.to_string()).await;
+        machine
+    }
+
+    /// Starts a copy, which must exit and name its original. Returns the exit code.
+    async fn refused(&self, copy: &NodeState, original: &NodeState) -> i32 {
+        exits(&self.run(copy), copy, original).await
+    }
+}
+
+async fn exits(machine: &Machine, copy: &NodeState, original: &NodeState) -> i32 {
+    let ended = || async { machine.0.borrow_mut().try_wait().unwrap().ok_or("it runs") };
+    let code = until("the copy exits", ended).await.code().unwrap();
+    let log = fs::read_to_string(&copy.log_file).unwrap();
+    assert!(log.contains(&format!("runs at {}", original.peer_address)), "{log}");
+    assert!(log.contains(&copy.data_dir.join("refused-copy").display().to_string()), "{log}");
+    assert!([USAGE, STOPPED_ITSELF].contains(&code), "{log}");
+    code
+}
+
+#[tokio::test]
+async fn a_copy_stays_refused_until_that_is_lifted_and_then_the_old_machine_is() {
+    let _permit = reserve_nodes(2).await;
+    let mut site = Site::start(1).await;
+    let (original, copy) = (site.nodes[0].clone(), site.move_away(0));
+    let running = site.serve(&original).await;
+    assert_eq!(site.refused(&copy, &original).await, USAGE);
+    drop(running);
+    assert_eq!(site.refused(&copy, &original).await, USAGE);
+
+    fs::remove_file(copy.data_dir.join("refused-copy")).unwrap();
+    let running = site.serve(&copy).await;
+    site.refused(&original, &copy).await;
+    drop(running);
+    assert_eq!(site.refused(&original, &copy).await, USAGE);
+}
+
+#[tokio::test]
+async fn a_clone_that_advertises_the_address_of_its_original_is_refused() {
+    let _permit = reserve_nodes(2).await;
+    let mut site = Site::start(1).await;
+    let (original, copy) = (site.nodes[0].clone(), site.move_away(0));
+    let _running = site.serve(&original).await;
+    site.give(&copy, format!("--peer-advertised={}", original.peer_address));
+    assert_eq!(site.refused(&copy, &original).await, USAGE);
+}
+
+#[tokio::test]
+#[ignore = "slow: restarts nodes one after the other"]
+async fn an_outdated_directory_is_refused_whether_or_not_its_node_runs() {
+    let _permit = reserve_nodes(4).await;
+    let mut site = Site::start(3).await;
+    let (old, moved) = (site.nodes[2].clone(), site.move_away(2));
+    let [beside, instead] = ["beside", "instead"].map(|name| old.copy_as(name).unwrap());
+    let running = site.serve(&moved).await;
+    site.refused(&beside, &moved).await;
+    drop(running);
+    // None of these has ever met the moved node.
+    site.refused(&instead, &moved).await;
+    site.refused(&old, &moved).await;
+    let _running = site.serve(&moved).await;
+    assert_eq!(site.refused(&old, &moved).await, USAGE);
+}
+
+#[tokio::test]
+#[ignore = "slow: restarts nodes one after the other"]
+async fn all_nodes_move_while_the_old_addresses_are_taken_or_silent() {
+    let _permit = reserve_nodes(3).await;
+    let mut site = Site::start(3).await;
+    let mut moved = [0, 1, 2].map(|index| site.move_away(index));
+    (moved[0].peer_address, moved[1].peer_address) =
+        (site.nodes[1].peer_address, site.nodes[0].peer_address);
+    let _silent = TcpListener::bind(site.nodes[2].peer_address).unwrap();
+    for node in &moved {
+        site.give(node, format!("--join={}", moved[0].peer_address));
+    }
+    let [_first, _second, third] = [0, 1, 2].map(|index| site.run(&moved[index]));
+    for node in &moved {
+        node.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+        site.registered(node, &moved[2].peer_address.to_string()).await;
+    }
+
+    // Its known address leads to the same process as its new name.
+    drop(third);
+    let name = format!("localhost:{}", moved[2].peer_address.port());
+    site.give(&moved[2], format!("--peer-advertised={name}"));
+    let _third = site.run(&moved[2]);
+    site.registered(&moved[2], &name).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: the original must have run for a minute"]
+async fn a_copy_that_could_not_reach_its_settled_original_exits_once_it_can() {
+    let _permit = reserve_nodes(2).await;
+    let mut site = Site::start(1).await;
+    let original = site.nodes[0].clone();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let process = site.cluster.process(&original.name).unwrap().unwrap();
+    process.pause().unwrap();
+    until("it is frozen", || async { process.is_paused().then_some(()).ok_or("it runs") }).await;
+    let copy = original.copy_as("copy").unwrap();
+    let running = site.serve(&copy).await;
+    process.resume().unwrap();
+    assert_eq!(exits(&running, &copy, &original).await, STOPPED_ITSELF);
+    original.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow: restarts a node four times"]
+async fn a_node_that_has_moved_often_finds_the_last_three_of_its_old_machines() {
+    let _permit = reserve_nodes(2).await;
+    let mut site = Site::start(1).await;
+    let mut machines = vec![site.move_away(0)];
+    for number in 0..3 {
+        drop(site.serve(&machines[number]).await);
+        machines.push(machines[number].copy_as(&format!("m{number}")).unwrap());
+    }
+    let _running = site.serve(&machines[3]).await;
+    for old in &machines[..3] {
+        site.refused(old, &machines[3]).await;
+    }
+}
