@@ -139,11 +139,7 @@ impl Commands {
             CommandKind::PlantCanary { region } => {
                 self.canaries.push(Canary::plant(run, &region, &mut self.rng).await?);
             }
-            CommandKind::SearchCanaries {} => {
-                anyhow::ensure!(!self.canaries.is_empty(), "no canary was planted before it");
-                let search = timeout(longest, canary::search(run, &self.canaries));
-                search.await.with_context(|| format!("not done within {longest:?}"))??;
-            }
+            CommandKind::SearchCanaries {} => self.search_canaries(longest).await?,
             CommandKind::Wait { until } => {
                 let waited = waits::wait(run, &until, longest, run.clock.now_ns()).await;
                 waited.map_err(anyhow::Error::msg)?;
@@ -160,6 +156,12 @@ impl Commands {
             CommandKind::Decommission {} => decommission::run(run, &mut self.rng, longest).await?,
         }
         Ok(())
+    }
+
+    async fn search_canaries(&mut self, longest: Duration) -> anyhow::Result<()> {
+        anyhow::ensure!(!self.canaries.is_empty(), "no canary was planted before it");
+        let search = timeout(longest, canary::search(&self.run, &self.canaries));
+        search.await.with_context(|| format!("not done within {longest:?}"))?
     }
 
     async fn flood(&mut self, writers: u32, batch: Option<u32>, for_s: u32) -> anyhow::Result<()> {
