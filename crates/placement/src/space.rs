@@ -89,7 +89,7 @@ pub(crate) fn strands_another(survey: &Survey<'_>, shard: &ShardEntry, target: u
     let sites = (0..).zip(&survey.sites).filter(|(_, site)| site.region == region);
     let sites = Vec::from_iter(sites.map(|(slot, _)| slot));
     let all_fit = |is_placed: bool| {
-        let mut trial = Trial::new(survey, &sites, &Site::is_away, |site| site.is_open);
+        let mut trial = Trial::new(survey, &sites, &|site| site.is_dead, |site| site.is_open);
         if is_placed {
             trial.add(target, shard);
         }

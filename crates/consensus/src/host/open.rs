@@ -439,10 +439,13 @@ impl Host {
             return Ok(());
         }
         let seams = &self.parts().seams;
-        let has_only_rows = seams.state.get(&keys::header(shard))?.is_some()
+        // Only at its first epoch can a shard be founded again, and replay its whole log.
+        let has_remains = seams.state.get(&keys::header(shard))?.is_some()
+            || !descriptor.epoch.is_founding() && seams.log.group(group).is_some();
+        let lacks_file = has_remains
             && !self.is_clearing(shard)
             && seams.snapshots.latest(group).map_err(damaged)?.is_none();
-        if !has_only_rows && !self.lacks_beginning(group)? {
+        if !lacks_file && !self.lacks_beginning(group)? {
             return Ok(());
         }
         self.give_up_on(descriptor, own, NO_SNAPSHOT.to_owned())

@@ -107,7 +107,7 @@ pub(crate) fn of_zones(
     zones
 }
 
-/// Whether some nodes have a shard's last intact replicas, because all others report damaged data.
+/// Whether some nodes may have a shard's last intact replicas, because all others report damaged data.
 fn has_last_intact_copy(
     survey: &Survey,
     shard: &ShardSurvey<'_>,
@@ -116,11 +116,8 @@ fn has_last_intact_copy(
     let is_lost = |node: &NodeId| survey.catalog.nodes.get(node).is_some_and(&is_lost);
     let is_damaged =
         |node: &NodeId| survey.reports.get(node).is_some_and(|it| !it.damage.is_empty());
-    let nodes = || shard.replicas.keys().copied();
-    let mut intact = nodes().filter(|node| !is_damaged(node)).peekable();
-    nodes().any(|node| is_damaged(&node))
-        && intact.peek().is_some()
-        && intact.all(|it| is_lost(&it))
+    let (lost, left): (Vec<_>, Vec<_>) = shard.replicas.keys().copied().partition(is_lost);
+    !lost.is_empty() && !left.is_empty() && left.iter().all(is_damaged)
 }
 
 fn losses(survey: &Survey, view: &ClusterView, config: &PlacementConfig) -> Vec<Loss> {

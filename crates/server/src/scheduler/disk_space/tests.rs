@@ -139,7 +139,8 @@ fn a_repair_leaves_a_small_disk_its_reserve() {
 #[test]
 fn a_zone_with_the_only_intact_replicas_cannot_be_lost() {
     let mut found = example(3, 125 * GB);
-    for (node, expected) in [(1, vec![]), (2, vec![Risk::Damage { shards: SHARDS }]), (3, vec![])] {
+    let damage = || vec![Risk::Damage { shards: SHARDS }];
+    for (node, expected) in [(1, vec![]), (2, damage()), (3, damage())] {
         found.reports.get_mut(&NodeId(node)).unwrap().damage = vec!["maps are missing".to_owned()];
         assert_eq!(risks(&found), expected, "up to node {node}");
     }
