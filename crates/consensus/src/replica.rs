@@ -7,6 +7,7 @@ mod campaign;
 mod digest;
 pub(crate) mod election;
 mod feature_map;
+mod forced_purge;
 pub(crate) mod leader;
 pub(crate) mod listener;
 pub(crate) mod map_fetch;
@@ -737,6 +738,11 @@ impl Replica {
     /// part of them is missing; what was read is whole if it was even before and is the same after.
     pub fn loads(&self) -> u64 {
         self.shared.loads.load(Ordering::SeqCst)
+    }
+
+    /// Ends the streams of the members that have held up a requested purge for `grace`.
+    pub(crate) fn force_purge(&self, up_to: u64, purged: u64, grace: Duration) {
+        self.network.forced_purge.request(up_to, purged, grace, tokio::time::Instant::now());
     }
 
     /// Whether it was stopped: its rows may be another's, or gone.

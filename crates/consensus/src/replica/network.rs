@@ -39,6 +39,7 @@ use crate::health::Fitness;
 use crate::health::liveness::Verdict;
 use crate::log::mirror::RaftMirror;
 use crate::replica::NodeParts;
+use crate::replica::forced_purge::ForcedPurge;
 use crate::replica::read_index::RoundsUnderWay;
 use crate::seams::Offload;
 use crate::state_machine::maps::Maps;
@@ -104,6 +105,7 @@ pub(crate) struct Network {
     pub(crate) read_rounds: Arc<RoundsUnderWay>,
     /// The log's mirror, in the network that Raft sends its appends through.
     pub(crate) mirror: Arc<RaftMirror>,
+    pub(super) forced_purge: Arc<ForcedPurge>,
     pub(crate) sessions: Arc<AtomicU64>,
     pub(crate) snapshot_pace: Arc<Pace>,
     pub(crate) births: Arc<Births>,
@@ -124,6 +126,7 @@ pub(crate) struct ReplicaClient {
     down_pause: Duration,
     read_rounds: Arc<RoundsUnderWay>,
     mirror: Arc<RaftMirror>,
+    forced_purge: Arc<ForcedPurge>,
     sessions: Arc<AtomicU64>,
     snapshot_pace: Arc<Pace>,
     births: Arc<Births>,
@@ -141,6 +144,7 @@ impl Network {
             fitness: parts.fitness.clone(),
             read_rounds,
             mirror: Arc::default(),
+            forced_purge: Arc::default(),
             sessions: parts.sessions.clone(),
             snapshot_pace: parts.snapshot_pace.clone(),
             births: parts.births.clone(),
@@ -161,6 +165,7 @@ impl Network {
             down_pause: DOWN_RETRY_PAUSE,
             read_rounds: self.read_rounds.clone(),
             mirror: self.mirror.clone(),
+            forced_purge: self.forced_purge.clone(),
             sessions: self.sessions.clone(),
             snapshot_pace: self.snapshot_pace.clone(),
             births: self.births.clone(),
@@ -393,7 +398,10 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
                 gathered(input, Arc::clone(&self.read_rounds), hold).right_stream()
             };
             let link = Arc::clone(&peer);
+            let position = client.forced_purge.follow();
+            let sending = position.clone();
             let packed = input.then(move |request| {
+                sending.note_request(&request);
                 // A follower may apply and serve this before Raft gets to apply it here.
                 client.mirror.note_committed(request.leader_commit);
                 let (to, link) = (client.target, Arc::clone(&link));
@@ -409,7 +417,8 @@ impl NetStreamAppend<TypeConfig> for ReplicaClient {
                     Err(error) => futures::future::ready(Err(error)).boxed(),
                 });
             // `buffered` keeps the order.
-            Ok(sent.buffered(PIPELINE_MAX.get()).boxed())
+            let responses = sent.buffered(PIPELINE_MAX.get()).boxed();
+            Ok(if client.heartbeat { responses } else { position.until_overdue(responses).boxed() })
         }
         .boxed()
     }

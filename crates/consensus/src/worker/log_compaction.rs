@@ -33,6 +33,11 @@ const ON_THEIR_WAY: u64 = 256;
 /// Time between two steps of [`LogPurge::run`].
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long a member may hold up the purge of a log that is too large. One that is close needs far less.
+const FORCED_GRACE: Duration = Duration::from_millis(500);
+/// The same for the purge of deleted data, which can wait for a copy's backlog.
+const PERIODIC_GRACE: Duration = Duration::from_secs(60);
+
 /// A round ends early once the log has grown by this much, so that purges keep up with large entries.
 const ROUND_BYTES_MAX: u64 = 32 << 20;
 /// Time between two checks of that growth.
@@ -122,7 +127,8 @@ impl LogPurge {
                     && !host.births().is_parent(replica.shard_id())
                     && replica.loads().is_multiple_of(2)
                     && !is_under_way(&replica.shared().builds.subscribe());
-                let wish = Wish { entries: 1, is_large: true, kept: 0, may_purge: true, may_build };
+                let grace = Some(PERIODIC_GRACE);
+                let wish = Wish { entries: 1, is_large: true, kept: 0, grace, may_build };
                 shrink(host, &replica, wish, || false).await;
             }
             tokio::time::sleep(PURGE_POLL_INTERVAL).await;
@@ -214,7 +220,7 @@ impl Round<'_> {
             is_large: is_damaged || is_large,
             kept: bounds.entries,
             // However little room there is: it takes none.
-            may_purge: is_damaged || is_large || is_stuck,
+            grace: (is_damaged || is_large || is_stuck).then_some(FORCED_GRACE),
             // One that loads another state builds nothing before that, and would keep its place for as long.
             may_build: (has_place || shard == ShardId::CATALOG)
                 && !births.is_parent(shard)
@@ -255,7 +261,9 @@ impl Round<'_> {
 /// Waits for the checkpoint interval, or until the log has grown by [`ROUND_BYTES_MAX`].
 async fn checkpoint_due(host: &Host) {
     let log = &host.parts().seams.log;
-    let bytes_max = log.stats().bytes_given + ROUND_BYTES_MAX;
+    // A forced purge takes three rounds, within the last quarter of a shard's log.
+    let round_bytes = ROUND_BYTES_MAX.min(host.parts().config.shard_log_bytes_max / 16);
+    let bytes_max = log.stats().bytes_given + round_bytes.max(1);
     let grown = async {
         while log.stats().bytes_given < bytes_max {
             tokio::time::sleep(GROWTH_POLL_INTERVAL).await;
@@ -385,8 +393,8 @@ struct Wish {
     is_large: bool,
     /// Entries that the last snapshot has made superfluous and that may stay for those who lag behind.
     kept: u64,
-    /// Whether none of them may, whoever could use them.
-    may_purge: bool,
+    /// If none of them may, whoever could use them: how long a member may hold up their purge.
+    grace: Option<Duration>,
     may_build: bool,
 }
 
@@ -395,8 +403,15 @@ struct Wish {
 async fn shrink(host: &Host, replica: &Replica, wish: Wish, is_wanted: impl Fn() -> bool) -> bool {
     let Indexes { applied, snapshot, purged } = Indexes::of(replica);
     let is_catching_up = || is_catching_up(host, replica, wish.kept);
-    let up_to = snapshot.saturating_sub(if wish.may_purge { 0 } else { wish.kept });
-    if purged < up_to && (wish.may_purge || !is_catching_up()) {
+    if let Some(grace) = wish.grace.filter(|_| purged < snapshot) {
+        // Raft ignores an index that it has scheduled, and only a leader tries that again by itself. It
+        // takes a higher one for the snapshot's.
+        purge(replica, snapshot + 1).await;
+        replica.force_purge(snapshot, purged, grace);
+        return false;
+    }
+    let up_to = snapshot.saturating_sub(wish.kept);
+    if purged < up_to && !is_catching_up() {
         purge(replica, up_to).await;
         return false;
     }

@@ -4,15 +4,16 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::{ConsensusConfig, ProposeError};
-use anchorhold_model::{Key, Outcome, Rejection, ShardId, Write};
+use anchorhold_consensus::{ConsensusConfig, MemberChange, ProposeError};
+use anchorhold_model::{Key, Outcome, Rejection, ReplicaId, ShardId, Write};
 use anchorhold_storage::{DiskState, LogConfig, LogPosition, LogStore as _};
 use anchorhold_testing::wait::until;
 use futures::future::join_all;
 
 use crate::fitness::{fill_a_follower, try_write};
+use crate::members::change;
 use crate::support::{
-    DurableDisk, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor, eventually, test_config,
+    DurableDisk, HOME, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor, eventually, test_config,
 };
 
 /// The bound under test.
@@ -321,4 +322,69 @@ async fn a_full_node_is_not_sent_over_and_over_what_it_has_no_room_for() {
     host.set_disk_state(DiskState::Normal, u64::MAX);
     let (replica, last) = (host.replica(shard).unwrap(), anchor(ITEMS.end - 1).id);
     eventually("it has caught up", || replica.anchor(last).unwrap()).await;
+}
+
+/// Writes until the leader's log is so long that its purge waits for no member. Returns the next item.
+async fn fill_to_forced_purge(cluster: &TestCluster, shard: ShardId, mut item: u64) -> u64 {
+    // One at a time, the writes of a busy machine would be as slow as the learner's link.
+    const AT_ONCE: u64 = 32;
+    let leader = &cluster.nodes[cluster.leader_of(shard).await];
+    while log_bytes(leader, shard) < cluster.config.shard_log_bytes_max / 4 * 3 {
+        let writes = (item..item + AT_ONCE).map(|item| create(cluster, shard, item));
+        join_all(writes).await.into_iter().for_each(Result::unwrap);
+        item += AT_ONCE;
+    }
+    item
+}
+
+/// Three voters, and a learner whose link needs 20 s for as much as makes a log's purge due.
+async fn with_slow_learner() -> (TestCluster, ShardId) {
+    let config = ConsensusConfig { shard_log_bytes_max: 2 << 20, ..no_bounds() };
+    let mut cluster = TestCluster::start_with(3, config).await;
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    let new = cluster.add_node(HOME, 0).await;
+    let (node, replica_id) = (cluster.nodes[new].identity.node_id, ReplicaId(1 << 48 | 16));
+    change(&cluster, shard, &MemberChange::AddLearner { node, replica_id }).await;
+    cluster.wires.narrow(&cluster.nodes[new].address);
+    (cluster, shard)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_learner_holds_up_no_forced_purge_and_catches_up_afterwards() {
+    let (cluster, shard) = with_slow_learner().await;
+    let copy = cluster.nodes[3].host().replica(shard).unwrap();
+    let mut items = 0;
+    for _ in 0..3 {
+        items = fill_to_forced_purge(&cluster, shard, items).await;
+        let leader = &cluster.nodes[cluster.leader_of(shard).await];
+        let is_short = || log_bytes(leader, shard) < cluster.config.shard_log_bytes_max / 2;
+        eventually("the log is purged", || is_short().then_some(())).await;
+        let group = leader.disk.log.groups().into_iter().find(|group| group.shard == shard.0);
+        let purged = leader.disk.log.group(group.unwrap()).unwrap().purged.unwrap().index;
+        assert!(copy.status().applied_index < Some(purged), "the purge has waited for the learner");
+    }
+    cluster.wires.heal();
+    eventually("the learner has all", || (copy.state().anchors == items).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_leader_makes_the_purge_that_it_had_postponed() {
+    let (cluster, shard) = with_slow_learner().await;
+    let first = cluster.leader_of(shard).await;
+    for item in 0..200 {
+        create(&cluster, shard, item).await.unwrap();
+    }
+    let host = cluster.nodes[first].host();
+    let purge = anchorhold_consensus::LogPurge::of_all_shards(host).remove(0);
+    let transfer = async {
+        let replica = host.replica(shard).unwrap();
+        eventually("it has a snapshot", || replica.status().snapshot_index.filter(|at| 200 <= *at))
+            .await;
+        // Some steps later the purge is scheduled, and waits for the learner.
+        stays_as_long(&cluster.nodes[first], shard, "the learner has a minute").await;
+        let node = cluster.nodes[(first + 1) % 3].identity.node_id;
+        change(&cluster, shard, &MemberChange::TransferLeader { node }).await;
+    };
+    let (purged, ()) = tokio::join!(tokio::time::timeout(PATIENCE / 2, purge.run(host)), transfer);
+    purged.unwrap();
 }
