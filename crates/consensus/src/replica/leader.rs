@@ -177,7 +177,7 @@ impl Replica {
     }
 
     /// The nodes of the group's voters.
-    pub(crate) fn voter_nodes(&self) -> BTreeSet<NodeId> {
+    pub fn voter_nodes(&self) -> BTreeSet<NodeId> {
         let metrics = self.raft.metrics();
         voter_nodes(&metrics.borrow_watched())
     }

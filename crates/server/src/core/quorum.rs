@@ -50,7 +50,10 @@ impl QuorumLoss {
     }
 
     fn add_shard(&mut self, host: &Host, shard: &ShardDescriptor) {
-        let voters = shard.voters().map(|voter| voter.node_id);
+        // A route may predate the last move, and nothing corrects it on a node that is cut off.
+        let own = host.replica(shard.shard_id).map(|replica| replica.voter_nodes());
+        let voters = own.filter(|voters| voters.contains(&host.identity().node_id));
+        let voters = voters.unwrap_or_else(|| shard.voters().map(|voter| voter.node_id).collect());
         self.add(shard.shard_id, voters, |node| host.is_silent(node));
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anchorhold_consensus::{CallError, NodeLiveness};
 use anchorhold_model::catalog::CatalogState;
-use anchorhold_model::{NodeId, ShardDescriptor};
+use anchorhold_model::{Command, NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
 use bytes::Bytes;
 use futures::future::{BoxFuture, Either};
@@ -429,6 +429,8 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         // It counts rows first.
         ShardRequest::Split { .. } => left.min(SPLIT_TIMEOUT),
         ShardRequest::Merge(_) => left.min(TRY_TIMEOUT),
+        // Its entry may cross a narrow link, and another try would send the same bytes again.
+        ShardRequest::Write { commands } if is_slow && is_large(commands) => left,
         // A leader here is never silent, only slow.
         ShardRequest::Write { .. } | ShardRequest::Tick { .. } if is_slow => left.min(TRY_TIMEOUT),
         ShardRequest::Nearest(_) | ShardRequest::Radio(_) | ShardRequest::Linked(..)
@@ -450,6 +452,10 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         | ShardRequest::Radio(_)
         | ShardRequest::Nearest(_) => share(left),
     }
+}
+
+fn is_large(commands: &[Command]) -> bool {
+    SMALL_BYTES_MAX < commands.iter().map(|command| command.write.estimated_bytes()).sum()
 }
 
 /// How long the other node may work on a try. What it says in the last moment is still to arrive.
@@ -590,7 +596,7 @@ impl Tries {
 mod tests {
     use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
     use anchorhold_model::{
-        AccountNumber, AnchorId, Command, Epoch, KeyRange, OperationId, Pose, ReplicaRole,
+        AccountNumber, AnchorId, Epoch, FeatureMap, KeyRange, OperationId, Pose, ReplicaRole,
         RequestId, ShardId, Space, Write,
     };
     use anchorhold_proto::convert::FilterSpec;
@@ -608,6 +614,23 @@ mod tests {
         let mut tries = tries(true);
         tries.note(ShardError::NoLeader);
         assert_eq!(tries.into_error(true), ShardError::OutcomeUnknown);
+    }
+
+    #[test]
+    fn a_map_is_proposed_once_by_a_leader_that_is_only_slow() {
+        let pose = Pose::Geo {
+            point: GeoPoint::new(1.0, 2.0, 0.0).unwrap(),
+            orientation: Orientation::IDENTITY,
+        };
+        let id = AnchorId::derive(AccountNumber(1), &pose, RequestId(1), 0, 0);
+        let time = |bytes: usize, is_slow: bool| {
+            let map = Some(FeatureMap::new("f".to_owned(), &vec![0; bytes]));
+            let write = Write::SetFeatureMap { id, map, if_version: None };
+            let operation = OperationId { request_id: RequestId(1), item: 0 };
+            let commands = vec![Command { operation, epoch: Epoch::FIRST, write }];
+            try_time(&ShardRequest::Write { commands }, is_slow, Duration::from_secs(30)).as_secs()
+        };
+        assert_eq!([time(800_000, true), time(1_000, true), time(800_000, false)], [30, 2, 2]);
     }
 
     #[test]

@@ -279,8 +279,11 @@ impl Core {
     ) -> Result<ReadView, ShardError> {
         // What a follower lacks its leader has: whoever asks gets it there.
         let lag_max = dispatch::TRY_TIMEOUT_MIN + NodeLiveness(&self.host).starvation_delay();
-        let lag_max = if replica.is_leader() { Duration::MAX } else { lag_max };
         let (level, left) = (read.level.to_read_level(), deadline.remaining());
+        // A follower may be cut off from its leader, and must leave time to ask another replica.
+        let share = left.min(dispatch::share(left) + NodeLiveness(&self.host).starvation_delay());
+        let (left, lag_max) =
+            if replica.is_leader() { (left, Duration::MAX) } else { (share, lag_max) };
         let mut view = replica.read_barrier_within(level, left, lag_max).await?;
         let viewed = self.clock.monotonic();
         if let Some(seen) = read.at_least {

@@ -8,6 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::Endpoint;
 
 use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo};
+use crate::localize::{Account, found, map_of, named, recipe, request};
 use crate::network::Network;
 use crate::splitting::core;
 
@@ -94,4 +95,48 @@ async fn a_node_that_is_cut_off_sends_its_client_back_to_the_balancer_and_still_
     network.cut(&[]);
     eventually("it is ready again", || async { cores[0].unready().is_none().then_some(()) }).await;
     balancer.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_is_cut_off_from_its_leader_resolves_by_id() {
+    let mut cluster = Cluster::start_with(3, |config| {
+        config.placement.suspect_ms = 120_000;
+        config.placement.leader_transfers_max = 0;
+    })
+    .await;
+    let key = cluster.account("one", 1).await;
+    let network = Network::insert(&mut cluster).await;
+    let (account, scene) = (Account { cluster, key }, recipe().scene(1).unwrap());
+    let id = account.create(47.0, Some(map_of(&scene))).await;
+    let cores = [0, 1, 2].map(|node| core(&account.cluster, node));
+    let leads = |node: &usize| cores[*node].host.replicas()[0].is_leader();
+    let leader = eventually("the shard has a leader", || async { (0..3).find(leads) }).await;
+    let follower = (leader + 1) % 3;
+    network.cut(&[(leader, follower)]);
+    eventually("the cut is noticed, and the follower is ready", || async {
+        let is_noticed = cores[follower].host.is_silent(cores[leader].place.node);
+        (is_noticed && cores[follower].unready().is_none()).then_some(())
+    })
+    .await;
+    let response = account.localize(follower, request(&scene, named(&[&id]))).await.unwrap();
+    assert_eq!(found(&response), [&id]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_is_not_ready_whatever_its_routes_say() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.account("one", 1).await;
+    let network = Network::insert(&mut cluster).await;
+    let core = core(&cluster, 0);
+    eventually("it is ready", || async { core.unready().is_none().then_some(()) }).await;
+    network.cut(&[(0, 1), (0, 2)]);
+    // By this route the node is a quorum alone, as a region is by a route from before its shard was spread.
+    let mut route = core.host.replicas()[0].state().descriptor.clone();
+    route.replicas.retain(|replica| replica.node_id == core.place.node);
+    route.epoch.conf_version += 1;
+    assert!(core.routes.learn([route]));
+    eventually("it is not ready", || async {
+        core.unready().filter(|it| it.contains("no quorum"))
+    })
+    .await;
 }
