@@ -4,7 +4,7 @@
 //! ties end in an id. Diversity comes first, balance after.
 //!
 //! [`plan()`] says what a running cluster needs, and why it does not do the rest; [`lifecycle`] when
-//! a node counts as dead; [`headroom`] what the loss of a zone would do; [`place()`] where a new
+//! a node counts as dead; [`headroom`] what the loss of a zone would do; [`place_shards`] where a new
 //! shard begins, and [`catalog_voters`] who votes in the catalog. [`simulation`] carries plans out
 //! on a cluster that exists in memory only.
 //!
@@ -38,7 +38,7 @@ pub use catalog::{CatalogMember, CatalogRegions, CatalogStep, catalog_voters, ca
 pub use config::PlacementConfig;
 pub use merge::merge_left;
 pub use operator::{Limit, Plan, Refusal, WhyNot};
-pub use place::{place, place_shards};
+pub use place::{Regions, place_shards};
 pub use plan::plan;
 pub use potential::{Potential, potential};
 pub use progress::{ShardNow, progress};
@@ -61,7 +61,7 @@ pub struct NodeView {
     pub zone: String,
     /// Whether new replicas may go there: it is up, stays, and its disk has room.
     pub accepts_replicas: bool,
-    /// Whether it has been there long enough to be given a vote in the catalog.
+    /// Whether it answers. For a vote in the catalog, it must have done so for a while.
     pub is_steady: bool,
     /// Replicas on it.
     pub replicas: u32,

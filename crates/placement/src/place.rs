@@ -1,61 +1,81 @@
 //! Where the replicas of a new shard go.
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_model::NodeId;
 
 use crate::{NodeView, PlacementConfig};
 
+/// Where a new shard's voters may be.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Regions<'a> {
+    /// The region that should lead, and that has all voters unless they span others. `None` is anywhere.
+    pub home: Option<&'a str>,
+    /// The regions that they span.
+    pub span: Option<&'a BTreeSet<String>>,
+}
+
 /// Chooses the voters of one new shard, the preferred first leader first.
 ///
-/// Each voter goes to the zone that has the fewest of them so far, there to the node with the
-/// fewest replicas, and the lowest id. The leader is the one in the zone, then on the node, that
-/// leads fewest. With `region` only that region's nodes are taken.
+/// Each voter goes to the zone that has the fewest of them so far, there to a steady node, to the one
+/// with the fewest replicas, and the lowest id. The leader is a steady one: at home, and in the zone,
+/// then on the node, that leads fewest. Voters that span regions are an odd number, and no region has a
+/// majority of five.
 ///
 /// There are fewer voters than configured if there are too few nodes, and none if there is no node:
 /// the caller decides whether that is enough.
-pub fn place(nodes: &[NodeView], region: Option<&str>, config: &PlacementConfig) -> Vec<NodeId> {
+fn place(nodes: &[NodeView], regions: Regions<'_>, config: &PlacementConfig) -> Vec<NodeId> {
+    let is_abroad = |node: &NodeView| regions.home.is_some_and(|home| node.region != home);
     let is_candidate = |node: &&NodeView| {
-        node.accepts_replicas && region.is_none_or(|region| node.region == region)
+        node.accepts_replicas
+            && regions.span.map_or(!is_abroad(node), |span| span.contains(&node.region))
     };
+    let is_spanned = regions.span.is_some();
+    let voters = if is_spanned { config.voters_regional } else { config.voters };
     let mut free: Vec<&NodeView> = nodes.iter().filter(is_candidate).collect();
-    let mut chosen: Vec<&NodeView> = Vec::with_capacity(config.voters);
-    while chosen.len() < config.voters {
+    let mut chosen: Vec<&NodeView> = Vec::with_capacity(voters);
+    while chosen.len() < voters {
+        let in_region = |node: &NodeView| {
+            chosen.iter().filter(|other| is_spanned && other.region == node.region).count()
+        };
         let in_zone =
             |node: &NodeView| chosen.iter().filter(|other| other.domain() == node.domain()).count();
-        let best = free
-            .iter()
-            .enumerate()
-            .min_by_key(|(_, node)| (in_zone(node), node.replicas, node.node_id))
-            .map(|(index, _)| index);
-        let Some(best) = best else { break };
+        let allowed =
+            free.iter().enumerate().filter(|(_, it)| !is_spanned || in_region(it) < voters / 2);
+        let best = allowed.min_by_key(|(_, it)| {
+            (in_region(it), in_zone(it), !it.is_steady, is_abroad(it), it.replicas, it.node_id)
+        });
+        let Some((best, _)) = best else { break };
         chosen.push(free.swap_remove(best));
     }
-    let leads_in_zone = |node: &NodeView| {
-        let others = nodes.iter().filter(|other| other.domain() == node.domain());
-        others.map(|other| u64::from(other.leaders)).sum::<u64>()
-    };
-    let leader = chosen
-        .iter()
-        .min_by_key(|node| (leads_in_zone(node), node.leaders, node.node_id))
-        .map(|node| node.node_id);
+    if is_spanned && chosen.len().is_multiple_of(2) {
+        chosen.pop();
+    }
+    let mut leads_in_zone = BTreeMap::<_, u64>::new();
+    for node in nodes {
+        *leads_in_zone.entry(node.domain()).or_default() += u64::from(node.leaders);
+    }
+    let leader = chosen.iter().min_by_key(|it| {
+        (!it.is_steady, is_abroad(it), leads_in_zone.get(&it.domain()), it.leaders, it.node_id)
+    });
+    let leader = leader.map(|node| node.node_id);
     let mut voters: Vec<NodeId> = chosen.iter().map(|node| node.node_id).collect();
     voters.sort_by_key(|node_id| (Reverse(Some(*node_id) == leader), *node_id));
     voters
 }
 
 /// Chooses the voters of several new shards, one after the other, each counting those before.
-/// For each shard as [`place`].
 pub fn place_shards(
     nodes: &[NodeView],
-    region: Option<&str>,
+    regions: Regions<'_>,
     config: &PlacementConfig,
     shards: usize,
 ) -> Vec<Vec<NodeId>> {
     let mut nodes = nodes.to_vec();
     let mut placements = Vec::with_capacity(shards);
     for _ in 0..shards {
-        let voters = place(&nodes, region, config);
+        let voters = place(&nodes, regions, config);
         for node in &mut nodes {
             node.replicas += u32::from(voters.contains(&node.node_id));
             node.leaders += u32::from(voters.first() == Some(&node.node_id));
@@ -67,8 +87,6 @@ pub fn place_shards(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
     use expect_test::{Expect, expect};
     use proptest::prelude::*;
 
@@ -77,7 +95,8 @@ mod tests {
 
     #[track_caller]
     fn check(nodes: &str, shards: usize, expected: Expect) {
-        let placements = place_shards(&parse(nodes), None, &PlacementConfig::default(), shards);
+        let placements =
+            place_shards(&parse(nodes), Regions::default(), &PlacementConfig::default(), shards);
         let line = |voters: &Vec<NodeId>| {
             voters.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ") + "\n"
         };
@@ -142,7 +161,10 @@ mod tests {
                 n2 n3
             "#]],
         );
-        assert_eq!(place(&parse("n1 north/a full"), None, &PlacementConfig::default()), []);
+        assert_eq!(
+            place(&parse("n1 north/a full"), Regions::default(), &PlacementConfig::default()),
+            []
+        );
     }
 
     #[test]
@@ -160,8 +182,32 @@ mod tests {
     fn zones_of_another_region_are_other_zones() {
         let nodes = parse("n1 north/a\nn2 south/a\nn3 north/b\nn4 north/a");
         let config = PlacementConfig::default();
-        assert_eq!(place(&nodes, None, &config), [NodeId(1), NodeId(2), NodeId(3)]);
-        assert_eq!(place(&nodes, Some("north"), &config), [NodeId(1), NodeId(3), NodeId(4)]);
+        assert_eq!(place(&nodes, Regions::default(), &config), [NodeId(1), NodeId(2), NodeId(3)]);
+        assert_eq!(
+            place(&nodes, Regions { home: Some("north"), span: None }, &config),
+            [NodeId(1), NodeId(3), NodeId(4)]
+        );
+    }
+
+    /// The voters of a shard that spans three regions of these nodes, and is at home in the north.
+    #[track_caller]
+    fn check_spanned(nodes: &str, expected: &[u64]) {
+        let span = ["north", "south", "east"].map(str::to_owned).into();
+        let regions = Regions { home: Some("north"), span: Some(&span) };
+        let voters = place(&parse(nodes), regions, &PlacementConfig::default());
+        assert_eq!(Vec::from_iter(voters.iter().map(|node| node.0)), expected);
+    }
+
+    #[test]
+    fn a_spanned_shard_begins_in_three_regions_and_with_a_live_leader() {
+        let others = "n1 south/a\nn2 south/b\nn3 east/a\nn9 west/a";
+        check_spanned(&format!("{others}\nn4 north/a\nn5 north/b\nn6 north/c"), &[4, 1, 2, 3, 5]);
+        let silent = format!("{others}\nn4 north/a unsteady\nn5 north/b unsteady");
+        check_spanned(&silent, &[1, 2, 3, 4, 5]);
+        check_spanned(&format!("{silent}\nn6 east/b"), &[1, 2, 3, 4, 6]);
+        // Four voters would not survive the loss of the region that has two.
+        check_spanned(&format!("{others}\nn4 north/a\nn5 north/b full"), &[4, 1, 3]);
+        check_spanned(&format!("{others}\nn4 north/a full\nn5 north/b full"), &[1, 2, 3]);
     }
 
     proptest! {
@@ -176,7 +222,7 @@ mod tests {
             let zones: BTreeSet<_> = open.iter().map(|node| node.domain()).collect();
             let by_id: BTreeMap<NodeId, &NodeView> =
                 open.iter().map(|node| (node.node_id, *node)).collect();
-            let placements = place_shards(&nodes, None, &config, shards);
+            let placements = place_shards(&nodes, Regions::default(), &config, shards);
             prop_assert_eq!(placements.len(), shards);
             for voters in placements {
                 let distinct: BTreeSet<&NodeId> = voters.iter().collect();
@@ -193,8 +239,8 @@ mod tests {
             let mut reversed = nodes.clone();
             reversed.reverse();
             prop_assert_eq!(
-                place_shards(&nodes, None, &config, shards),
-                place_shards(&reversed, None, &config, shards)
+                place_shards(&nodes, Regions::default(), &config, shards),
+                place_shards(&reversed, Regions::default(), &config, shards)
             );
         }
 
@@ -206,7 +252,7 @@ mod tests {
                 .map(|index| format!("n{} north/z{}", index + 1, index % zones))
                 .collect();
             let placements = place_shards(
-                &parse(&text.join("\n")), None, &PlacementConfig::default(), shards,
+                &parse(&text.join("\n")), Regions::default(), &PlacementConfig::default(), shards,
             );
             let mut counts = BTreeMap::new();
             let mut leaders = BTreeMap::new();

@@ -24,7 +24,7 @@ use anchorhold_model::catalog::{
 };
 use anchorhold_model::{KeyRange, NodeId, ShardDescriptor, ShardId};
 use anchorhold_placement::failover::{Action, FailoverView, Force, ShardsPlan, Survivor};
-use anchorhold_placement::{NodeView, PlacementConfig, place_shards};
+use anchorhold_placement::{NodeView, PlacementConfig, Regions, place_shards};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
@@ -426,7 +426,8 @@ impl<'a> Run<'a> {
         }
         let (mut empty_region, mut is_any_placed) = (None, false);
         for (home, ranges) in by_home {
-            let placements = place_shards(&nodes, home, &PlacementConfig::default(), ranges.len());
+            let (regions, config) = (Regions { home, span: None }, PlacementConfig::default());
+            let placements = place_shards(&nodes, regions, &config, ranges.len());
             for (range, voters) in ranges.into_iter().zip(placements) {
                 if voters.is_empty() {
                     empty_region = home;

@@ -1,16 +1,14 @@
 //! Where an account's key range is cut into shards, and which nodes get them.
 //!
-//! Pure: equal input, equal output. Cuts rise and lie inside the account. Placements spread each
-//! shard over as many zones as there are, up to three voters, prefer nodes that answer, then even out
-//! replicas and first leaders. Moving replicas later is the planner's business.
+//! Pure: equal input, equal output. Cuts rise and lie inside the account.
+//!
+//! Not here: the choice of a shard's voters (`placement::place`), and moving them later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use anchorhold_model::catalog::{CatalogState, NodeRecord, NodeState, Wish};
+use anchorhold_model::catalog::{CatalogState, ClassKind, NodeRecord, NodeState, Wish};
 use anchorhold_model::{AccountNumber, Key, KeyRange, NodeId, ReplicaRole};
-
-/// Voters of a new shard, if there are as many nodes.
-const VOTERS: usize = 3;
+use anchorhold_placement::{NodeView, PlacementConfig, Regions, place_shards};
 
 /// Shares of the world's anchors that are expected on each face of the S2 cube, in percent, when
 /// nothing is known: by where people live. Face 0: Africa, the Mediterranean; 1: South and East
@@ -62,114 +60,81 @@ pub fn quantile_cuts(account: AccountNumber, mut sample: Vec<Key>, shards: usize
     cuts
 }
 
-/// Chooses the voters of `shards` new shards; the first of each is its preferred first leader.
-/// Nodes whose disks have no room get none. Empty if no node can take a replica.
+/// Chooses the voters of `shards` new shards of a class; the first of each is its preferred first leader.
+/// Nodes whose disks have no room get none. Without a home, the region with the most zones is taken.
+///
+/// # Errors
+/// Why the shards would take no writes, for people.
 pub fn place(
     catalog: &CatalogState,
-    home: Option<&str>,
+    (kind, home): (&ClassKind, Option<&str>),
     shards: usize,
     has_room: &dyn Fn(NodeId) -> bool,
-) -> Vec<Vec<NodeId>> {
-    // In a cluster without shards all nodes have just joined, and are about to be heard.
-    let is_first = catalog.shards.is_empty();
-    let is_silent = |node: &NodeRecord| {
-        node.state == NodeState::Suspect || (node.state == NodeState::Joining && !is_first)
-    };
-    let mut loads: Vec<Load<'_>> = candidates(catalog, home)
-        .filter(|node| has_room(node.node_id))
-        .map(|node| Load { node, is_silent: is_silent(node), replicas: 0, leaders: 0 })
-        .collect();
+) -> Result<Vec<Vec<NodeId>>, &'static str> {
+    let mut nodes: BTreeMap<NodeId, NodeView> =
+        catalog.nodes.values().map(|node| (node.node_id, view(catalog, node))).collect();
     for shard in catalog.shards.values() {
         for (position, replica) in shard.replicas.iter().enumerate() {
-            if let Some(load) = loads.iter_mut().find(|load| load.node.node_id == replica.node_id) {
-                load.replicas += 1;
+            if let Some(node) = nodes.get_mut(&replica.node_id) {
+                node.replicas += 1;
                 // The first voter was the preferred leader when the shard was founded.
-                load.leaders += usize::from(position == 0 && replica.role == ReplicaRole::Voter);
+                node.leaders += u32::from(position == 0 && replica.role == ReplicaRole::Voter);
             }
         }
     }
-    if loads.is_empty() {
-        return Vec::new();
+    let mut nodes = Vec::from_iter(nodes.into_values().filter(|node| node.accepts_replicas));
+    let widest = widest_region(&nodes);
+    nodes.retain(|node| has_room(node.node_id));
+    let span = if let ClassKind::Spanned { regions } = kind { Some(regions) } else { None };
+    let regions = Regions { home: home.or(widest.as_deref()), span };
+    let placed = place_shards(&nodes, regions, &PlacementConfig::default(), shards);
+    let is_silent =
+        |id: &&NodeId| catalog.nodes.get(id).is_none_or(|node| node.state == NodeState::Suspect);
+    if placed.iter().any(Vec::is_empty) {
+        Err("no node can take the account's shards")
+    } else if placed.iter().any(|it| it.len() <= 2 * it.iter().filter(is_silent).count()) {
+        Err("too many of the nodes that would take the account's shards do not answer")
+    } else {
+        Ok(placed)
     }
-    (0..shards).map(|_| place_one(&mut loads)).collect()
 }
 
-struct Load<'a> {
-    node: &'a NodeRecord,
-    /// Whether it does not answer, or never did: it may be one that nobody can reach.
-    is_silent: bool,
-    replicas: usize,
-    leaders: usize,
-}
-
-/// Nodes that may get replicas, in id order: of the home region; without one, of the region with
-/// the most zones.
-fn candidates<'a>(
-    catalog: &'a CatalogState,
-    home: Option<&str>,
-) -> impl Iterator<Item = &'a NodeRecord> {
-    let takes_replicas = |node: &&NodeRecord| match node.state {
-        // One that is to leave is told so a moment before its state says it.
-        NodeState::Joining | NodeState::Up | NodeState::Suspect | NodeState::Returning => {
-            node.wish == Wish::Serve
-        }
+fn view(catalog: &CatalogState, node: &NodeRecord) -> NodeView {
+    let (accepts_replicas, is_steady) = match node.state {
+        NodeState::Up | NodeState::Returning => (true, true),
+        // In a cluster without shards all nodes have just joined, and are about to be heard.
+        NodeState::Joining => (true, catalog.shards.is_empty()),
+        NodeState::Suspect => (true, false),
         NodeState::Down | NodeState::Draining | NodeState::Decommissioning | NodeState::Removed => {
-            false
+            (false, false)
         }
     };
-    let mut zones: BTreeMap<&str, std::collections::BTreeSet<&str>> = BTreeMap::new();
-    for node in catalog.nodes.values().filter(takes_replicas) {
-        zones.entry(&node.region).or_default().insert(&node.zone);
+    NodeView {
+        node_id: node.node_id,
+        region: node.region.clone(),
+        zone: node.zone.clone(),
+        // One that is to leave is told so a moment before its state says it.
+        accepts_replicas: accepts_replicas && node.wish == Wish::Serve,
+        is_steady,
+        replicas: 0,
+        leaders: 0,
     }
-    let widest = zones
-        .iter()
-        .max_by_key(|(region, zones)| (zones.len(), std::cmp::Reverse(**region)))
-        .map(|(region, _)| (*region).to_owned());
-    let region = home.map(str::to_owned).or(widest);
-    catalog
-        .nodes
-        .values()
-        .filter(takes_replicas)
-        .filter(move |node| region.as_ref().is_some_and(|region| *region == node.region))
 }
 
-fn place_one(loads: &mut [Load<'_>]) -> Vec<NodeId> {
-    let mut chosen: Vec<usize> = Vec::new();
-    while chosen.len() < VOTERS.min(loads.len()) {
-        let in_zone = |at: usize| {
-            let zone = &loads[at].node.zone;
-            chosen.iter().filter(|other| loads[**other].node.zone == *zone).count()
-        };
-        let free = (0..loads.len()).filter(|at| !chosen.contains(at));
-        let best = free.min_by_key(|at| {
-            let load = &loads[*at];
-            (in_zone(*at), load.is_silent, load.replicas, load.node.node_id)
-        });
-        let Some(best) = best else { break };
-        chosen.push(best);
+fn widest_region(nodes: &[NodeView]) -> Option<String> {
+    let mut zones: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for node in nodes {
+        zones.entry(&node.region).or_default().insert(&node.zone);
     }
-    let leader = chosen.iter().copied().min_by_key(|at| {
-        let load = &loads[*at];
-        (load.is_silent, load.leaders, load.node.node_id)
-    });
-    for at in &chosen {
-        loads[*at].replicas += 1;
-    }
-    let mut nodes: Vec<NodeId> = chosen.iter().map(|at| loads[*at].node.node_id).collect();
-    if let Some(leader) = leader {
-        loads[leader].leaders += 1;
-        let id = loads[leader].node.node_id;
-        // Others follow in the order of their ids: nobody cares, but it is the same everywhere.
-        nodes.sort_by_key(|node| (*node != id, *node));
-    }
-    nodes
+    let widest =
+        zones.into_iter().max_by_key(|(name, zones)| (zones.len(), std::cmp::Reverse(*name)));
+    widest.map(|(region, _)| region.to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use anchorhold_model::catalog::{CatalogChange, DEFAULT_CLASS};
     use anchorhold_model::{ShardDescriptor, ShardId};
-    use std::collections::BTreeSet;
 
     use super::*;
 
@@ -196,6 +161,20 @@ mod tests {
             catalog.absorb(&CatalogChange::Node(node(*id, zone, NodeState::Up)));
         }
         catalog
+    }
+
+    fn zonal(catalog: &CatalogState, home: Option<&str>, shards: usize) -> Vec<Vec<NodeId>> {
+        place(catalog, (&ClassKind::Zonal, home), shards, &|_| true).unwrap()
+    }
+
+    #[test]
+    fn an_account_is_placed_beside_one_silent_zone_and_refused_beside_two() {
+        let mut catalog = catalog(&[(1, "a"), (2, "b"), (3, "c")]);
+        catalog.absorb(&CatalogChange::Node(node(1, "a", NodeState::Suspect)));
+        assert_eq!(zonal(&catalog, None, 1), [[2, 1, 3].map(NodeId)]);
+        catalog.absorb(&CatalogChange::Node(node(2, "b", NodeState::Suspect)));
+        let refused = place(&catalog, (&ClassKind::Zonal, None), 1, &|_| true);
+        assert!(refused.unwrap_err().contains("do not answer"));
     }
 
     #[test]
@@ -233,7 +212,7 @@ mod tests {
     #[test]
     fn each_shard_spreads_over_the_zones_and_leaders_take_turns() {
         let catalog = catalog(&[(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "c"), (6, "c")]);
-        let placed = place(&catalog, None, 12, &|_| true);
+        let placed = zonal(&catalog, None, 12);
         let mut leaders = BTreeMap::new();
         let mut replicas = BTreeMap::new();
         for nodes in &placed {
@@ -249,9 +228,9 @@ mod tests {
 
     #[test]
     fn fewer_nodes_and_zones_give_what_there_is() {
-        assert_eq!(place(&catalog(&[]), None, 2, &|_| true), Vec::<Vec<NodeId>>::new());
-        assert_eq!(place(&catalog(&[(4, "a")]), None, 1, &|_| true), [[NodeId(4)]]);
-        let placed = place(&catalog(&[(1, "a"), (2, "a"), (3, "b"), (4, "a")]), None, 1, &|_| true);
+        assert!(place(&catalog(&[]), (&ClassKind::Zonal, None), 2, &|_| true).is_err());
+        assert_eq!(zonal(&catalog(&[(4, "a")]), None, 1), [[NodeId(4)]]);
+        let placed = zonal(&catalog(&[(1, "a"), (2, "a"), (3, "b"), (4, "a")]), None, 1);
         assert_eq!(placed[0].len(), 3);
         assert!(placed[0].contains(&NodeId(3)));
     }
@@ -266,12 +245,12 @@ mod tests {
         for (id, zone) in [(4, "a"), (5, "b"), (6, "c")] {
             catalog.absorb(&CatalogChange::Node(node(id, zone, NodeState::Joining)));
         }
-        let placed = place(&catalog, None, 1, &|_| true);
+        let placed = zonal(&catalog, None, 1);
         assert_eq!(BTreeSet::from_iter(placed[0].clone()), BTreeSet::from(nodes));
         // Another zone is worth more, but not the lead.
         catalog.absorb(&CatalogChange::Node(node(2, "b", NodeState::Suspect)));
         catalog.absorb(&CatalogChange::Node(node(1, "a", NodeState::Suspect)));
-        let placed = place(&catalog, None, 1, &|_| true);
+        let placed = zonal(&catalog, None, 1);
         assert_eq!(placed[0], [NodeId(3), NodeId(4), NodeId(5)]);
     }
 
@@ -281,8 +260,8 @@ mod tests {
         catalog.absorb(&CatalogChange::Node(node(3, "c", NodeState::Draining)));
         let far = NodeRecord { region: "far".to_owned(), ..node(4, "d", NodeState::Up) };
         catalog.absorb(&CatalogChange::Node(far));
-        let placed = place(&catalog, None, 1, &|_| true);
+        let placed = zonal(&catalog, None, 1);
         assert_eq!(placed[0], [NodeId(1), NodeId(2)]);
-        assert_eq!(place(&catalog, Some("far"), 1, &|_| true), [[NodeId(4)]]);
+        assert_eq!(zonal(&catalog, Some("far"), 1), [[NodeId(4)]]);
     }
 }

@@ -323,12 +323,25 @@ async fn a_spanned_account_is_served_without_its_home_region() {
     assert_eq!(spanned.policy(), RegionPolicy::Spanned);
     assert_eq!(spanned.copy_in, ["east", "south"]);
     cluster.wait_healthy().await;
+    // An account that is created just before the loss, and one after it.
+    let named =
+        |name: &str| admin::CreateAccountRequest { name: name.to_owned(), ..in_region("north") };
+    let young =
+        cluster.accounts(0).create_account(named("young")).await.unwrap().into_inner().api_key;
+    let young_ids = write(&cluster, &young, 4, 100).await;
     cluster.stop(0).await;
     cluster.stop(1).await;
-    let is_led = |north: &RegionStatus| north.leaders.values().sum::<u32>() == SHARDS;
+    let is_led = |north: &RegionStatus| north.leaders.values().sum::<u32>() == 2 * SHARDS;
     let led = north_when(&cluster, 2, "the other regions lead", is_led).await;
-    assert_eq!((led.shards_served, led.shards_without_copy), (0, SHARDS));
+    assert_eq!((led.shards_served, led.shards_without_copy), (0, 2 * SHARDS));
     read_all(&cluster, 2, &key, &ids).await;
+    read_all(&cluster, 2, &young, &young_ids).await;
+    let late =
+        cluster.accounts(2).create_account(named("late")).await.unwrap().into_inner().api_key;
+    for longitude in [-100.0, 0.0, 100.0] {
+        let create = v1::CreateAnchorRequest::from(geo(10.0, longitude, 0.0));
+        cluster.anchors(2, &late).create_anchor(create).await.unwrap();
+    }
 
     // The two nodes of south now hear only each other, as they would if south were cut off.
     cluster.stop(4).await;

@@ -398,11 +398,8 @@ pub(super) fn placements(
     shards: usize,
 ) -> Result<Vec<Vec<anchorhold_model::NodeId>>, Failure> {
     let has_room = |node| host.has_room(node);
-    let placed = presplit::place(catalog, class.home.as_deref(), shards, &has_room);
-    if placed.len() == shards {
-        return Ok(placed);
-    }
-    Err(Failure::new(Reason::NodeNotFound, "no node can take the account's shards"))
+    presplit::place(catalog, (&class.kind, class.home.as_deref()), shards, &has_room)
+        .map_err(|reason| Failure::new(Reason::NodeNotFound, reason))
 }
 
 /// Waits a little until the replicas here of an account's shards know a leader, so that the first

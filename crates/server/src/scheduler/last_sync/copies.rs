@@ -25,7 +25,7 @@ pub(crate) struct Copies {
 pub(crate) struct Summary {
     /// Shards of which some keys have no replica.
     pub(crate) shards_without_copy: u32,
-    /// The time of the worst key that has a replica.
+    /// The time of the worst key; `None` if no key has a replica.
     pub(crate) time: Option<Timestamp>,
 }
 
@@ -79,18 +79,20 @@ impl Copies {
         catalog: &CatalogState,
         accounts: impl IntoIterator<Item = &'a AccountRecord>,
     ) -> Summary {
-        let mut summary = Summary::default();
+        let (mut shards_without_copy, mut time, mut has_copy) = (0, None, false);
         for account in accounts {
-            for shard in catalog.shards_of(account.account) {
-                summary.shards_without_copy += u32::from(!self.covers(shard.range));
-            }
+            let shards = catalog.shards_of(account.account);
+            let missing: u32 = shards.map(|shard| u32::from(!self.covers(shard.range))).sum();
+            shards_without_copy += missing;
             // A shard that was never written has no shard time, but no write precedes the account.
             let created = self.before_first_write(account);
             let worst = self.times(KeyRange::of_account(account.account)).flatten().min();
-            summary.time =
-                worst.map(|time| time.max(created)).into_iter().chain(summary.time).min();
+            has_copy |= worst.is_some();
+            // A shard without a copy lacks all of its writes.
+            let own = if 0 < missing { Some(created) } else { worst.map(|time| time.max(created)) };
+            time = own.into_iter().chain(time).min();
         }
-        summary
+        Summary { shards_without_copy, time: time.filter(|_| has_copy) }
     }
 
     /// Whether every key of a range that is not empty has a replica with a time.

@@ -8,6 +8,8 @@ use super::*;
 const SHARD: ShardId = ShardId(1);
 const ACCOUNT: AccountNumber = AccountNumber(7);
 const OFFSET_MS: u64 = 500;
+/// No write to the account precedes this.
+const CREATED: u64 = 1_000 - OFFSET_MS;
 
 /// Whether a copy that has applied index 10 is confirmed by these (voter, last index) reports.
 fn confirms(voter_sets: &[&[u64]], reports: &[(u64, u64)]) -> bool {
@@ -91,7 +93,7 @@ fn an_account_has_the_time_of_the_best_replica_of_its_worst_shard() {
     let two = catalog(&[(1, 0, 50), (2, 50, 100)]);
     let replicas = [(1, 0, 50, 9_000), (1, 0, 50, 2_000), (2, 50, 100, 7_000), (2, 50, 100, 3_000)];
     assert_eq!(judge(&two, &replicas), (0, Some(7_000)));
-    assert_eq!(judge(&two, &replicas[..2]), (1, Some(9_000)));
+    assert_eq!(judge(&two, &replicas[..2]), (1, Some(CREATED)));
     assert_eq!(judge(&two, &[]), (2, None));
 }
 
@@ -109,8 +111,20 @@ fn a_parent_that_has_not_applied_a_split_stands_for_its_child() {
 fn a_split_that_the_catalog_does_not_know_is_judged_by_both_sides() {
     let whole = catalog(&[(1, 0, 100)]);
     assert_eq!(judge(&whole, &[(1, 0, 50, 9_000), (2, 50, 100, 6_000)]), (0, Some(6_000)));
-    assert_eq!(judge(&whole, &[(1, 0, 50, 9_000)]), (1, Some(9_000)));
-    assert_eq!(judge(&whole, &[(1, 0, 30, 9_000), (3, 60, 100, 8_000)]), (1, Some(8_000)));
+    assert_eq!(judge(&whole, &[(1, 0, 50, 9_000)]), (1, Some(CREATED)));
+    assert_eq!(judge(&whole, &[(1, 0, 30, 9_000), (3, 60, 100, 8_000)]), (1, Some(CREATED)));
+}
+
+#[test]
+fn a_new_account_without_a_copy_holds_the_time_of_its_region_back() {
+    let (mut both, account) = (catalog(&[(1, 0, 100)]), AccountNumber(8));
+    let old = both.accounts[&ACCOUNT].clone();
+    let (name, create_time) = ("new".to_owned(), Timestamp(7_000));
+    both.absorb(&CatalogChange::Account(AccountRecord { account, name, create_time, ..old }));
+    let shard =
+        ShardDescriptor::found(ShardId(2), KeyRange::of_account(account), DEFAULT_CLASS, &[]);
+    both.absorb(&CatalogChange::Shard(shard));
+    assert_eq!(judge(&both, &[(1, 0, 100, 9_000)]), (1, Some(7_000 - OFFSET_MS)));
 }
 
 #[test]
