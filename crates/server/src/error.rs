@@ -52,8 +52,9 @@ pub enum NodeError {
     /// The node runs elsewhere.
     #[error(
         "node {node} runs at {address}, or has run there: this data directory is a copy of its own, \
-         and stays refused. Start with an empty one, and make staging from a backup. Only if the \
-         other machine is gone for good and no directory is newer than this one, delete {}",
+         and stays refused. If that one has your latest writes, start with an empty directory, \
+         and make staging from a backup. Only if the other machine is gone for good and no \
+         directory is newer than this one, delete {}",
         marker.display()
     )]
     Copied {

@@ -39,6 +39,8 @@ pub(super) struct AddressHistory {
     expected: Vec<String>,
     /// Whether `expected` is complete. It is not if the history was lost, until this node has registered.
     is_complete: AtomicBool,
+    /// Whether the directory was started before. Its catalog may not show that until it has caught up.
+    pub(super) has_run: bool,
     started: Duration,
 }
 
@@ -61,7 +63,8 @@ impl AddressHistory {
         let expected = expected.chain(registered).chain([start.node.peer_address.clone()]);
         let is_complete = AtomicBool::new(!own.is_empty());
         let started = registry.parts().seams.clock.monotonic();
-        Self { former, expected: expected.collect(), is_complete, started }
+        let has_run = 1 < own.len();
+        Self { former, expected: expected.collect(), is_complete, has_run, started }
     }
 }
 

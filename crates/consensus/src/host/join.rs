@@ -377,7 +377,8 @@ impl Host {
             if known.as_ref() == Some(self.registration()) {
                 return;
             }
-            if known.is_some() && !copy_check::may_register(&self).await {
+            let is_restart = known.is_some() || self.inner.history.has_run;
+            if is_restart && !copy_check::may_register(&self).await {
                 return;
             }
             let command = self.registration().command(self.identity().instance);
