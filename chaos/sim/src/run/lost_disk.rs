@@ -5,14 +5,17 @@
 //! gets an empty disk of the same size.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use anchorhold_consensus::Clock as _;
 use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::Run;
-use crate::faults::Change;
+use crate::faults::{Change, Host};
 use crate::invariants::liveness;
+use crate::seams::SimClock;
 use crate::world::{NODES, World};
 use crate::{client, node};
 
@@ -36,16 +39,32 @@ impl Run {
         while accepted.try_recv().is_err() {
             self.step()?;
         }
+        // Tasks end in an order that no seed decides, so the resets of their connections must get lost.
+        let others = (0..NODES).filter(|other| *other != lost).map(Host::Node);
+        let others = Vec::from_iter(others.chain([Host::Clients]));
+        others.iter().for_each(|other| self.make(Change::Drop(Host::Node(lost), *other)));
         self.make(Change::Crash(lost));
+        self.step()?;
+        others.iter().for_each(|other| self.make(Change::Deliver(Host::Node(lost), *other)));
         let replaced = self.world.sites[lost].disk.replace();
         replaced.map_err(|error| format!("cannot empty {}: {error}", node::host(lost)))?;
         self.world.invariants.lock().election_safety.saw_new_disk(lost);
+        set_clock(&self.world, lost);
         self.make(Change::Start(lost));
         let what = "rebuilding a loss that headroom accepted";
         self.wait_for(what, liveness::REBUILT_WITHIN, |run| {
             if run.are_level() { Ok(()) } else { Err("replicas differ".to_owned()) }
         })
     }
+}
+
+/// Sets a node's clock between those of the others. In a long run it may have drifted so far that the
+/// node counts as unhealthy, and such a node gets no replicas.
+fn set_clock(world: &Arc<World>, node: usize) {
+    let wall = |node| SimClock { world: Arc::clone(world), node }.wall().0.cast_signed();
+    let behind: i64 = (0..NODES).map(|other| wall(other) - wall(node)).sum();
+    let others = i64::try_from(NODES - 1).unwrap_or(i64::MAX);
+    world.sites[node].clock_offset_ms.fetch_add(behind / others, Ordering::Relaxed);
 }
 
 /// Lets the disks grow until headroom accepts the loss of a node's zone.
