@@ -272,6 +272,7 @@ async fn a_full_follower_recovers_once_enough_anchors_are_deleted() {
     delete(&cluster, &key, &ids[100..200]).await;
     cluster.wait_healthy().await;
     wait_for_files(&cluster, 2, 40).await;
-    assert_eq!(disk(), DiskState::Normal);
+    // The node looks at its disk only now and then.
+    eventually("the disk has room", || async { (disk() == DiskState::Normal).then_some(()) }).await;
     cluster.stop_all().await;
 }
