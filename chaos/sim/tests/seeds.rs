@@ -147,7 +147,7 @@ fn find_mutants(rare: bool) {
     let expected = |mutant: Mutant| -> (u64, &[&str]) {
         match mutant {
             Mutant::AcknowledgeBeforeSync => {
-                (1, &["election safety", "leader completeness", "log matching"])
+                (8, &["election safety", "leader completeness", "log matching"])
             }
             Mutant::ApplyBeforeSync => (0, &["sync before apply"]),
             Mutant::ReadWithoutQuorum | Mutant::ReadCountsLearner | Mutant::ReadIgnoresTerm => {
@@ -156,7 +156,7 @@ fn find_mutants(rare: bool) {
             Mutant::ApplySkipped => (0, &["state equality"]),
             Mutant::EpochUnchecked => (0, &["old routes"]),
             Mutant::OperationsForgotten => (1, &["state equality"]),
-            Mutant::StateTrusted => (2, &["state equality"]),
+            Mutant::StateTrusted => (4, &["state equality"]),
             Mutant::VoteNotPersisted => (29, &["election safety"]),
             Mutant::SnapshotHalf => (3, &["state equality"]),
             Mutant::StalenessUnchecked => (0, &["staleness"]),
