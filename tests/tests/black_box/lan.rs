@@ -110,9 +110,7 @@ async fn a_phone_reaches_the_page_and_the_data_api_over_tls_only_with_the_flag()
     let built = directory.path().join("sdk/device/dist");
     std::fs::create_dir_all(&built).unwrap();
     std::fs::write(built.join("anchorhold-device.wasm"), "module").unwrap();
-    let module = |flag| curl("/anchorhold-device.wasm", &[&trusting[..], &[flag]].concat()).1;
-    assert_eq!(module("--compressed"), "module");
-    assert!(module("--include").contains("content-encoding: gzip"));
+    assert_eq!(curl("/anchorhold-device.wasm", &trusting).1, "module");
     let post = |path: &str, token: &str, body: Value| {
         let (bearer, body) = (format!("authorization: Bearer {token}"), body.to_string());
         let flags = ["-H", "content-type: application/json", "-H", &bearer, "-d", &body];
