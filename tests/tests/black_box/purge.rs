@@ -27,6 +27,10 @@ pub(crate) fn files(directory: &Path) -> Vec<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
+fn sizes(files: Vec<PathBuf>) -> impl Iterator<Item = u64> {
+    files.into_iter().filter_map(|path| Some(path.metadata().ok()?.blocks() * 512))
+}
+
 struct Node {
     cluster: TestCluster,
     account: TestAccount,
@@ -63,7 +67,15 @@ impl Node {
     }
 
     fn used_bytes(&self) -> u64 {
-        files(&self.dir).iter().filter_map(|path| Some(path.metadata().ok()?.blocks() * 512)).sum()
+        sizes(files(&self.dir)).sum()
+    }
+
+    /// A disk of which a third is free once the log is purged. A kill during a purge can leave a second
+    /// segment, which the next one frees. A disk that was sized with it would have room for a whole copy.
+    fn disk_for_purged_log(&self) -> u64 {
+        let (log, others): (Vec<_>, Vec<_>) =
+            files(&self.dir).into_iter().partition(|path| path.starts_with(self.dir.join("log")));
+        (sizes(others).sum::<u64>() + sizes(log).max().unwrap()) / 2 * 3
     }
 
     async fn restart(&mut self, bytes_max: u64, purge_interval_s: u64) {
@@ -163,7 +175,8 @@ async fn with_a_third_of_the_disk_free_a_purge_ends_and_kills_lose_nothing() {
         let erased = v1::BatchDeleteAnchorsRequest::from(node.store(ERASED, 100).await);
         let rpc = node.cluster.account_rpc(0, &node.account);
         rpc.anchors().batch_delete_anchors(rpc.request(erased)).await.unwrap();
-        let bytes_max = node.used_bytes() / 2 * 3;
+        let bytes_max =
+            if kills.is_empty() { node.used_bytes() / 2 * 3 } else { node.disk_for_purged_log() };
         for line in kills {
             let before = node.log().matches(line).count();
             node.restart(bytes_max, 1).await;
@@ -188,7 +201,7 @@ async fn with_a_third_of_the_disk_free_a_purge_ends_and_kills_lose_nothing() {
         node.assert_whole().await;
     }
     assert!(!node.log().contains("a purge has failed"), "{}", node.log());
-    node.split_during_a_purge(node.used_bytes() / 2 * 3).await;
+    node.split_during_a_purge(node.disk_for_purged_log()).await;
 
     // With a twentieth free it cannot end, and says so until there is room.
     let filler = node.dir.join("other-files");
@@ -233,7 +246,7 @@ async fn a_purge_stops_no_replica_while_another_voter_is_drained_and_ends_afterw
     let list = admin.request(admin_v1::ListShardsRequest::default());
     let shards = admin.clusters().list_shards(list).await.unwrap().into_inner().shards;
     let node_id = shards[0].replicas.iter().map(|replica| replica.node_id).max().unwrap();
-    node.restart_with(node.used_bytes() / 2 * 3, SLOW_PURGES).await;
+    node.restart_with(node.disk_for_purged_log(), SLOW_PURGES).await;
     let begun = node.wait_for_line(from, "compacting the state").await;
     let drain = admin.request(admin_v1::DrainNodeRequest { node_id });
     admin.placements().drain_node(drain).await.unwrap();
