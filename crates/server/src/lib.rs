@@ -38,6 +38,7 @@ pub mod telemetry;
 #[cfg(test)]
 mod release_tests;
 
+pub use api::middleware::connect::takes_gzip;
 pub use config::{
     AdminKey, ConfigError, DiskConfig, Limits, LogFormat, NamedAdminKey, NodeConfig,
     PlacementSettings, TlsConfig, TlsMode,

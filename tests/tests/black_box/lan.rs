@@ -110,7 +110,9 @@ async fn a_phone_reaches_the_page_and_the_data_api_over_tls_only_with_the_flag()
     let built = directory.path().join("sdk/device/dist");
     std::fs::create_dir_all(&built).unwrap();
     std::fs::write(built.join("anchorhold-device.wasm"), "module").unwrap();
-    assert_eq!(curl("/anchorhold-device.wasm", &trusting).1, "module");
+    let module = |flags: &[&str]| curl("/anchorhold-device.wasm", &[&trusting, flags].concat()).1;
+    assert_eq!([module(&[]), module(&["--compressed"])], ["module"; 2]);
+    assert!(module(&["--compressed", "--include"]).contains("content-encoding: gzip"));
     let post = |path: &str, token: &str, body: Value| {
         let (bearer, body) = (format!("authorization: Bearer {token}"), body.to_string());
         let flags = ["-H", "content-type: application/json", "-H", &bearer, "-d", &body];

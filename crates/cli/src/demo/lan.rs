@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
+use std::io::Read as _;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +22,8 @@ use anyhow::Context as _;
 use axum::body::{Body, Bytes};
 use axum::http::{Method, Request, Response, StatusCode, Version, header};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use flate2::Compression;
+use flate2::bufread::GzEncoder;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto::Builder;
 use qrcodegen::{QrCode, QrCodeEcc};
@@ -228,6 +231,9 @@ impl Site {
             "/notes.js" => reply(StatusCode::OK, "text/javascript", SCRIPT),
             "/worker.js" => reply(StatusCode::OK, "text/javascript", WORKER),
             "/offline.js" => reply(StatusCode::OK, "text/javascript", SERVICE_WORKER),
+            "/anchorhold-device.wasm" if anchorhold_server::takes_gzip(request.headers()) => {
+                gzipped_module(self.module_file.clone()).await
+            }
             "/anchorhold-device.wasm" => file(self.module_file.clone(), "application/wasm").await,
             "/ca.crt" => file(self.ca_file.clone(), "application/x-x509-ca-cert").await,
             "/token" if request.method() == Method::POST => self.token(request).await,
@@ -287,6 +293,20 @@ impl Site {
         }
         text(StatusCode::BAD_GATEWAY, "The node did not answer.")
     }
+}
+
+/// Gzip leaves about a third of the module.
+async fn gzipped_module(path: PathBuf) -> Response<Body> {
+    let packing = tokio::task::spawn_blocking(move || -> std::io::Result<Vec<u8>> {
+        let (content, mut packed) = (std::fs::read(path)?, Vec::new());
+        GzEncoder::new(content.as_slice(), Compression::default()).read_to_end(&mut packed)?;
+        Ok(packed)
+    });
+    let Ok(Ok(packed)) = packing.await else { return not_found() };
+    let mut response = reply(StatusCode::OK, "application/wasm", packed);
+    let gzip = header::HeaderValue::from_static("gzip");
+    response.headers_mut().insert(header::CONTENT_ENCODING, gzip);
+    response
 }
 
 fn reply(status: StatusCode, kind: &'static str, body: impl Into<Body>) -> Response<Body> {

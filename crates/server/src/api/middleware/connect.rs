@@ -188,7 +188,8 @@ fn to_grpc(request: &mut Request<Body>) -> Result<Transcoder, Box<Response<Body>
     Ok(transcoder)
 }
 
-fn takes_gzip(headers: &HeaderMap) -> bool {
+/// Whether a request accepts a response in gzip.
+pub fn takes_gzip(headers: &HeaderMap) -> bool {
     let lists = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|it| it.to_str().ok());
     lists.flat_map(|list| list.split(',')).any(|entry| {
         let (name, weight) = entry.split_once(';').unwrap_or((entry, ""));
