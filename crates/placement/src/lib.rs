@@ -38,6 +38,7 @@ pub use catalog::{CatalogMember, CatalogRegions, CatalogStep, catalog_voters, ca
 pub use config::PlacementConfig;
 pub use merge::merge_left;
 pub use operator::{Limit, Plan, Refusal, WhyNot};
+pub use pair::preempted;
 pub use place::{Regions, place_shards};
 pub use plan::plan;
 pub use potential::{Potential, potential};

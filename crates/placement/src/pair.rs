@@ -6,17 +6,40 @@
 //!
 //! Not here: failovers, which change members without a quorum.
 
-use anchorhold_model::{NodeId, ReplicaRole};
+use std::cell::LazyCell;
+
+use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
 
 use crate::shard::{Shard, is_live};
-use crate::survey::Site;
+use crate::survey::{Site, Survey};
 use crate::view::SMALL_SHARD_BYTES;
-use crate::{Operator, Reason, ReplicaStatus, Step, WhyNot};
+use crate::{ClusterView, Operator, PlacementConfig, Reason, ReplicaStatus, Step, WhyNot, plan};
 
 /// Whether an operator is a switchover: no other ends by demoting voters and keeping their replicas.
 pub(crate) fn is_switchover(operator: &Operator) -> bool {
     matches!(operator.reason, Reason::MisplacedVoter(_))
         && matches!(operator.steps.last(), Some(Step::ChangeVoters { add, .. }) if add.is_empty())
+}
+
+/// Whether an operator copies a shard to replicas that get no vote, as those in the pair.
+pub(crate) fn is_copy(operator: &Operator) -> bool {
+    operator.added().next().is_some()
+        && !operator.steps.iter().any(|step| matches!(step, Step::ChangeVoters { .. }))
+}
+
+/// The shards whose copy to the pair must be cancelled, because it holds up a repair, a drain or an overdue
+/// split at home. On a narrow link it may take hours. It is planned again afterwards.
+pub fn preempted(view: &ClusterView, config: &PlacementConfig, now: Timestamp) -> Vec<ShardId> {
+    let survey = LazyCell::new(|| Survey::new(view, config, now));
+    let holds_up = |shard_id: &ShardId| {
+        let shard = Shard::new(&survey, view.entries().get(shard_id)?)?;
+        let next = plan::next(&survey, shard.entry)?.ok()?.reason;
+        let is_urgent = plan::rank(next) < plan::rank(Reason::MissingLearner)
+            || next == Reason::SplitSize && shard.is_split_overdue();
+        Some(is_urgent && shard.learner_need() != Some(next))
+    };
+    let copies = view.in_flight().filter(|it| is_copy(it)).map(|it| it.shard_id);
+    copies.filter(|shard_id| holds_up(shard_id) == Some(true)).collect()
 }
 
 impl Shard<'_> {

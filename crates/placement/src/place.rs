@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_model::NodeId;
+use anchorhold_model::catalog::ClassKind;
 
 use crate::{NodeView, PlacementConfig};
 
@@ -14,6 +15,16 @@ pub struct Regions<'a> {
     pub home: Option<&'a str>,
     /// The regions that they span.
     pub span: Option<&'a BTreeSet<String>>,
+}
+
+impl<'a> Regions<'a> {
+    /// Those of a class.
+    pub fn of(kind: &'a ClassKind, home: Option<&'a str>) -> Self {
+        Self {
+            home,
+            span: if let ClassKind::Spanned { regions } = kind { Some(regions) } else { None },
+        }
+    }
 }
 
 /// Chooses the voters of one new shard, the preferred first leader first.

@@ -184,7 +184,7 @@ impl<'a> Shard<'a> {
             return self.most_dispensable(voters).map(Reason::ExtraVoter);
         }
         if let Some(reason) = count.learner_need {
-            return Some(reason);
+            return Some(if self.is_split_overdue() { Reason::SplitSize } else { reason });
         }
         if want.voters_crowding < self.survey.crowding(voters) {
             return self.most_dispensable(voters).map(Reason::Diversity);
@@ -238,6 +238,14 @@ impl<'a> Shard<'a> {
         });
         let dead = dead.map(|(replica, _)| replica.node_id).filter(|node| !left.contains(node));
         self.need(&Count { dead: dead.min(), learner_need: None, ..self.count() })
+    }
+
+    /// Whether it has grown to twice the size for a split. That then comes before its learners.
+    pub(crate) fn is_split_overdue(&self) -> bool {
+        let (status, config) = (&self.entry.status, self.survey.config);
+        let weight_min = weight(status.bytes, status.map_bytes.unwrap_or(status.bytes));
+        (config.split_bytes < weight_min / 2 || config.split_anchors < status.anchors / 2)
+            && self.split_need() == Some(Reason::SplitSize)
     }
 
     /// What it needs most if its leader stays where it is.

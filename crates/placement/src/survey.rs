@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anchorhold_model::catalog::{ClassKind, NodeState};
 use anchorhold_model::{ClassId, NodeId, ShardId, Timestamp};
 
-use crate::pair::is_switchover;
+use crate::pair::{is_copy, is_switchover};
 use crate::space;
 use crate::view::{Goal, ShardEntry, Share, Tally, influence};
 use crate::{ClassView, ClusterView, DiskState, Limit, NodeStatus, Operator, PlacementConfig};
@@ -415,6 +415,9 @@ impl<'a> Survey<'a> {
         if matches!(op.reason, Reason::Diversity(_)) {
             incoming_max = incoming_max.min(self.config.spread_incoming_max);
         }
+        // Copies to the pair may take hours, so they leave one transfer to the repairs at home.
+        let outgoing_max = self.config.outgoing_max;
+        let outgoing_max = outgoing_max - usize::from(1 < outgoing_max && is_copy(op));
         for (node_id, work) in influence(op, &entry.status) {
             let Some(slot) = self.view.slot(node_id) else { continue };
             let tally = self.sites[slot as usize].tally;
@@ -422,7 +425,7 @@ impl<'a> Survey<'a> {
             if over(work.incoming, tally.incoming, incoming_max) {
                 return Err(WhyNot::LimitReached(Limit::Incoming));
             }
-            if over(work.outgoing, tally.outgoing, self.config.outgoing_max) {
+            if over(work.outgoing, tally.outgoing, outgoing_max) {
                 return Err(WhyNot::LimitReached(Limit::Outgoing));
             }
             // To leave a dead or draining node matters more than an even pace; a slow one still works.

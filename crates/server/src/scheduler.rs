@@ -211,6 +211,12 @@ impl Scheduler {
             return;
         }
         self.full_disks.mark_lost(&survey, &mut view, &config, now);
+        for shard_id in anchorhold_placement::preempted(&view, &config, now) {
+            let Some(record) = catalog.operators.get(&shard_id) else { continue };
+            tracing::info!(operator = %record.operator, "operator cancelled: the home region comes first");
+            executor::count(record, "given_up");
+            self.finish(record, now).await;
+        }
         let operators = self.plan(&view, &config, now);
         self.start(operators, now).await;
         self.see_to_operators(&self.core.catalog());

@@ -402,7 +402,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Creates empty shards, each in its class's home: a pinned range must not leave its region.
+    /// Creates empty shards, each by its class's policy: a pinned range must not leave its region.
     async fn found_missing(
         &mut self,
         catalog: &CatalogState,
@@ -418,19 +418,21 @@ impl<'a> Run<'a> {
             leaders: 0,
         });
         let nodes: Vec<NodeView> = nodes.collect();
-        let mut by_home: BTreeMap<Option<&str>, Vec<KeyRange>> = BTreeMap::new();
+        let mut by_class: BTreeMap<_, Vec<KeyRange>> = BTreeMap::new();
         for range in missing {
             let account = catalog.accounts.get(&range.start.account());
-            let class = account.and_then(|account| catalog.classes.get(&account.class));
-            by_home.entry(class.and_then(|class| class.home.as_deref())).or_default().push(range);
+            by_class.entry(account.map(|account| account.class)).or_default().push(range);
         }
         let (mut empty_region, mut is_any_placed) = (None, false);
-        for (home, ranges) in by_home {
-            let (regions, config) = (Regions { home, span: None }, PlacementConfig::default());
-            let placements = place_shards(&nodes, regions, &config, ranges.len());
+        for (class, ranges) in by_class {
+            let class = class.and_then(|class| catalog.classes.get(&class));
+            let regions =
+                class.map(|it| Regions::of(&it.kind, it.home.as_deref())).unwrap_or_default();
+            let placements =
+                place_shards(&nodes, regions, &PlacementConfig::default(), ranges.len());
             for (range, voters) in ranges.into_iter().zip(placements) {
                 if voters.is_empty() {
-                    empty_region = home;
+                    empty_region = regions.home;
                     continue;
                 }
                 is_any_placed = true;

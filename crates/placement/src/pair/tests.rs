@@ -212,3 +212,33 @@ fn paired_shards_do_not_merge() {
     let asked = merge_left(&view_of(&text, &config), &config, Timestamp(1), ShardId(2));
     assert_eq!(asked, Some(Err(WhyNot::Paired)));
 }
+
+/// Whether the copy of a shard to n4 is cancelled. North has a spare node.
+fn is_preempted(text: &str) -> bool {
+    let (config, now) = (unbalanced(), Timestamp(1_000_000_000));
+    let view = |text: &str| view_of(&format!("{TWO_REGIONS}n7 north/c\n{text}"), &config);
+    let copy = crate::plan(&view("s1 c2 n1* n2 n3 size=50"), &config, now, 1).operators.remove(0);
+    let mut view = view(text);
+    view.start(copy);
+    crate::preempted(&view, &config, now) == [ShardId(1)]
+}
+
+#[test]
+fn a_copy_to_the_pair_gives_way_to_what_can_be_done_at_home() {
+    assert!(!is_preempted("s1 c2 n1* n2 n3 l4 size=50"));
+    assert!(is_preempted("n3 down\ns1 c2 n1* n2 n3 l4 size=50"));
+    assert!(!is_preempted("n3 down\nn7 down\ns1 c2 n1* n2 n3 l4 size=50"), "no node is spare");
+    assert!(!is_preempted("n5 down\ns1 c2 n1* n2 n3 l4 l5 size=50"), "that is in the pair");
+    let anchors = unbalanced().split_anchors;
+    assert!(!is_preempted(&format!("s1 c2 n1* n2 n3 l4 size=50 anchors={}", 2 * anchors)));
+    assert!(is_preempted(&format!("s1 c2 n1* n2 n3 l4 size=50 anchors={}", 3 * anchors)));
+}
+
+#[test]
+fn copies_to_the_pair_leave_a_leader_one_transfer_for_repairs() {
+    let (config, now) = (unbalanced(), Timestamp(1_000_000_000));
+    let shards: String = (1..9).map(|shard| format!("s{shard} c2 n1* n2 n3 size=50\n")).collect();
+    let plan = crate::plan(&view_of(&format!("{TWO_REGIONS}{shards}"), &config), &config, now, 1);
+    let copies = plan.operators.iter().filter(|operator| super::is_copy(operator));
+    assert_eq!(copies.count(), config.outgoing_max - 1);
+}

@@ -85,8 +85,7 @@ pub fn place(
     let mut nodes = Vec::from_iter(nodes.into_values().filter(|node| node.accepts_replicas));
     let widest = widest_region(&nodes);
     nodes.retain(|node| has_room(node.node_id));
-    let span = if let ClassKind::Spanned { regions } = kind { Some(regions) } else { None };
-    let regions = Regions { home: home.or(widest.as_deref()), span };
+    let regions = Regions::of(kind, home.or(widest.as_deref()));
     let placed = place_shards(&nodes, regions, &PlacementConfig::default(), shards);
     let is_silent =
         |id: &&NodeId| catalog.nodes.get(id).is_none_or(|node| node.state == NodeState::Suspect);
