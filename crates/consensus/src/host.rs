@@ -5,6 +5,7 @@
 mod catalog;
 pub(crate) mod catalog_recovery;
 pub(crate) mod copy_check;
+pub(crate) mod run_history;
 mod fencing;
 pub(crate) mod failover;
 pub(crate) mod finalize;
@@ -95,6 +96,8 @@ pub struct HostStart {
     /// Peer addresses known beside those in the catalog (`host:port`). Of this node's own entries, the
     /// first is the catalog's, and the others are where it was started before, in order.
     pub peers: Vec<(NodeId, String)>,
+    /// When the directory has run, this start included.
+    pub runs: run_history::RunHistory,
     /// Timers and bounds.
     pub config: ConsensusConfig,
 }
@@ -181,9 +184,11 @@ impl Host {
             start.config.link_messages_max,
             Fencing::new(node_id, region, failovers, seams.offload.clone()),
             Stamp::new(format, seams.offload.clone()),
+            seams.seed,
         );
         for (node, address) in &start.peers {
-            peers.set_address(*node, address);
+            // A catalog that replays these must not undo what a handshake has said by then.
+            peers.set_registered_address(*node, address);
         }
         let log = Arc::new(WatchedLog::new(seams.log.clone(), seams.clock.clone()));
         seams.log = log.clone();

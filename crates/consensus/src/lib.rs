@@ -63,6 +63,7 @@ pub use host::membership::{MemberChange, MemberError};
 pub use host::merge::MergeError;
 pub use host::recovery::{Recovery, RecoverySurvey};
 pub use host::reload::Reload;
+pub use host::run_history::RunHistory;
 pub use host::split::{SplitDone, SplitError};
 pub use host::{BrokenReplica, CallHandler, Host, HostStart, NodeRegistration, founder};
 pub use log::fence::Fence;

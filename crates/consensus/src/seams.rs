@@ -50,6 +50,18 @@ pub trait Dial: Send + Sync + 'static {
     /// If the address is none.
     fn channel(&self, peer: NodeId, announced: &str) -> Result<tonic::transport::Channel, String>;
 
+    /// The same for an address that may be another service's by now. Its failures are not reported.
+    ///
+    /// # Errors
+    /// As [`Self::channel`].
+    fn probe_channel(
+        &self,
+        peer: NodeId,
+        address: &str,
+    ) -> Result<tonic::transport::Channel, String> {
+        self.channel(peer, address)
+    }
+
     /// Resolves a `host:port` that may stand for several nodes, and opens a channel to each of its IP
     /// addresses. Empty if there are not several: [`Self::channel`] is enough then.
     fn channels_to_all<'a>(

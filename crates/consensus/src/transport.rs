@@ -24,7 +24,7 @@ pub(crate) mod timeout;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
@@ -66,6 +66,7 @@ pub(crate) const FENCED_OFF: &str = "a region failover has fenced the peer off f
 pub(crate) struct Peers {
     identity: Identity,
     own_address: String,
+    process_id: u64,
     dial: Arc<dyn Dial>,
     messages_max: usize,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
@@ -87,6 +88,8 @@ pub(crate) struct Place {
     address: ArcSwap<String>,
     /// Its address in the catalog, when that was last read.
     registered: Mutex<String>,
+    /// The process that last accepted a link at `address`; 0 if it named none.
+    process_id: AtomicU64,
     /// Held while it is asked at `address` because it has announced another one.
     moving: Arc<tokio::sync::Mutex<()>>,
     /// Whether its host refused the last attempt to connect: its process has ended.
@@ -123,10 +126,12 @@ impl Peers {
         messages_max: usize,
         fencing: Fencing,
         stamp: Stamp,
+        process_id: u64,
     ) -> Arc<Self> {
         Arc::new(Self {
             identity,
             own_address,
+            process_id,
             dial,
             messages_max,
             peers: RwLock::default(),
@@ -151,6 +156,12 @@ impl Peers {
             protocol: Some(self.stamp.range()),
             region,
             failovers,
+            process_id: if protocol::FORMAT_8 <= self.stamp.version() {
+                self.process_id
+            } else {
+                0
+            },
+            move_time_ms: 0,
         }
     }
 
@@ -211,7 +222,11 @@ impl Peers {
     /// Which field does not fit.
     fn check_answer(self: &Arc<Self>, hello: &[u8]) -> Result<(), String> {
         let hello = PeerHello::decode(hello).map_err(|_| "the handshake is damaged")?;
-        self.check_hello(&hello).map(drop)
+        self.check_hello(&hello)?;
+        if let Some(peer) = self.get(NodeId(hello.node_id)) {
+            peer.place.process_id.store(hello.process_id, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// This node's encoded handshake, if it has failover records to pass on.
@@ -269,8 +284,17 @@ impl Peers {
             let address = ArcSwap::from_pointee(address.to_owned());
             let refuses = AtomicBool::new(false);
             let (protocol, liveness) = (0.into(), Arc::default());
-            let (node_id, (registered, moving)) = (node, Default::default());
-            let place = Place { node_id, address, registered, moving, refuses, protocol, liveness };
+            let (node_id, (registered, process_id, moving)) = (node, Default::default());
+            let place = Place {
+                node_id,
+                address,
+                registered,
+                process_id,
+                moving,
+                refuses,
+                protocol,
+                liveness,
+            };
             let place = Arc::new(place);
             let stream =
                 |class| LinkStream::start(self.clone(), place.clone(), class, self.messages_max);

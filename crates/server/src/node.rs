@@ -174,6 +174,7 @@ impl Node {
         let calls = Calls::default();
         let start = HostStart {
             identity: identity.clone(),
+            runs: copies::begin_run(&data_dir, &registration.peer_address, seams.clock.wall()),
             node: registration,
             found: bootstrap::cluster_to_create(&config, &data_dir, &identity)?,
             peers,
@@ -391,6 +392,7 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         tokio::spawn(crate::scheduler::catalog_leader::run(Arc::clone(core))),
         tokio::spawn(Arc::clone(&core.histories).run()),
         tokio::spawn(bootstrap::clear_request(catalog.clone(), Arc::downgrade(data_dir))),
+        tokio::spawn(copies::record_run(Arc::clone(core), Arc::downgrade(data_dir))),
         tokio::spawn(remember_peers(catalog, history, Arc::downgrade(data_dir), offload)),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).sweep_forever()),
         tokio::spawn(measure_grace(Arc::clone(core), data_dir)),
@@ -477,7 +479,7 @@ async fn identify(
             );
         }
         let peers = data_dir.peers();
-        copies::note_address(data_dir, identity.node_id, &registration.peer_address);
+        copies::note_address(data_dir, identity.node_id, &registration.peer_address)?;
         return Ok((identity, peers));
     }
     let instance = data_dir.instance(random.random())?;
@@ -505,7 +507,7 @@ async fn identify(
     // Also lowers it: a stamp left from another cluster would finalize this one.
     data_format::write(data_dir.path(), format)?;
     data_dir.set_identity(&identity)?;
-    copies::note_address(data_dir, identity.node_id, &registration.peer_address);
+    copies::note_address(data_dir, identity.node_id, &registration.peer_address)?;
     Ok((identity, peers))
 }
 

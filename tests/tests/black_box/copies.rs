@@ -183,12 +183,27 @@ async fn all_nodes_move_while_the_old_addresses_are_taken_or_silent() {
 }
 
 #[tokio::test]
-#[ignore = "slow: the original must have run for a minute"]
-async fn a_copy_that_could_not_reach_its_settled_original_exits_once_it_can() {
+#[ignore = "slow: restarts all nodes"]
+async fn all_nodes_move_before_their_catalogs_are_replayed() {
+    let _permit = reserve_nodes(3).await;
+    let mut site = Site::start(3).await;
+    let moved = [0, 1, 2].map(|index| site.move_away(index));
+    for node in &moved {
+        fs::remove_dir_all(node.data_dir.join("state")).unwrap();
+        site.give(node, format!("--join={}", moved[0].peer_address));
+    }
+    let _running = [0, 1, 2].map(|index| site.run(&moved[index]));
+    for node in &moved {
+        node.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: waits for a frozen node"]
+async fn a_copy_that_could_not_reach_its_original_exits_once_it_can() {
     let _permit = reserve_nodes(2).await;
     let mut site = Site::start(1).await;
     let original = site.nodes[0].clone();
-    tokio::time::sleep(Duration::from_secs(60)).await;
     let process = site.cluster.process(&original.name).unwrap().unwrap();
     process.pause().unwrap();
     until("it is frozen", || async { process.is_paused().then_some(()).ok_or("it runs") }).await;
@@ -213,4 +228,65 @@ async fn a_node_that_has_moved_often_finds_the_last_three_of_its_old_machines() 
     for old in &machines[..3] {
         site.refused(old, &machines[3]).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "long: the old machine runs for a minute"]
+async fn an_old_machine_that_runs_first_does_not_end_the_moved_node() {
+    let _permit = reserve_nodes(2).await;
+    let mut site = Site::start(1).await;
+    let (old, moved) = (site.nodes[0].clone(), site.move_away(0));
+    drop(site.serve(&moved).await);
+    let outdated = site.serve(&old).await;
+    tokio::time::sleep(Duration::from_secs(61)).await;
+    let _running = site.run(&moved);
+    exits(&outdated, &old, &moved).await;
+    moved.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "slow: restarts a node three times"]
+async fn a_node_that_has_moved_there_and_back_stays() {
+    let _permit = reserve_nodes(2).await;
+    let mut site = Site::start(1).await;
+    let there = site.move_away(0);
+    drop(site.serve(&there).await);
+    let peer_address = site.nodes[0].peer_address;
+    let back = NodeState { peer_address, ..there.copy_as("back").unwrap() };
+    let _running = site.serve(&back).await;
+    site.refused(&there, &back).await;
+    back.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+    assert!(!back.data_dir.join("refused-copy").exists());
+}
+
+#[tokio::test]
+#[ignore = "slow: restarts nodes one after the other"]
+async fn a_clone_with_the_address_of_its_original_exits_when_that_one_returns() {
+    let _permit = reserve_nodes(4).await;
+    let mut site = Site::start(3).await;
+    let (original, copy) = (site.nodes[2].clone(), site.move_away(2));
+    site.give(&copy, format!("--peer-advertised={}", original.peer_address));
+    let clone = site.run(&copy);
+    until("the clone runs", || async {
+        let log = fs::read_to_string(&copy.log_file).unwrap();
+        if log.contains("this node serves") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    let _running = site.serve(&original).await;
+    exits(&clone, &copy, &original).await;
+}
+
+#[tokio::test]
+async fn a_node_that_cannot_store_its_new_address_does_not_start() {
+    let _permit = reserve_nodes(1).await;
+    let mut site = Site::start(1).await;
+    let moved = site.move_away(0);
+    let obstacle = moved.data_dir.join("peers.new");
+    drop(fs::remove_file(&obstacle));
+    fs::create_dir(&obstacle).unwrap();
+    let machine = site.run(&moved);
+    let ended = || async { machine.0.borrow_mut().try_wait().unwrap().ok_or("it runs") };
+    assert_eq!(until("the node exits", ended).await.code(), Some(1));
+    fs::remove_dir(obstacle).unwrap();
+    site.serve(&moved).await;
 }

@@ -9,15 +9,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_model::NodeId;
 use anchorhold_model::catalog::CatalogState;
+use anchorhold_model::{NodeId, Timestamp};
 use anchorhold_proto::peer_v1::PeerHello;
 use futures::future::join_all;
 use tonic::{Code, Status};
 
+use crate::format::protocol::FORMAT_8;
 use crate::host::identity_check::{ask_same_node, runs_at};
 use crate::host::join::catalog_answers;
 use crate::host::registry::Registry;
+use crate::host::run_history::RunHistory;
 use crate::host::{Host, HostStart};
 use crate::seams::Seams;
 use crate::transport::rejection::RUNS_AT;
@@ -28,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 /// How many of the latest former addresses are looked at.
 const FORMER_MAX: usize = 3;
-/// A node that has run for so long with a quorum stays when a copy of it calls from another cluster.
+/// Before format 8 a caller does not say when it has moved. It is the copy if this node has run for so long.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 /// Where this node's directory has run.
@@ -42,6 +44,7 @@ pub(super) struct AddressHistory {
     /// Whether the directory was started before. Its catalog may not show that until it has caught up.
     pub(super) has_run: bool,
     started: Duration,
+    runs: RunHistory,
 }
 
 impl AddressHistory {
@@ -64,11 +67,23 @@ impl AddressHistory {
         let is_complete = AtomicBool::new(!own.is_empty());
         let started = registry.parts().seams.clock.monotonic();
         let has_run = 1 < own.len();
-        Self { former, expected: expected.collect(), is_complete, has_run, started }
+        Self {
+            former,
+            expected: expected.collect(),
+            is_complete,
+            has_run,
+            started,
+            runs: start.runs.clone(),
+        }
     }
 }
 
 impl Host {
+    /// When this node's directory has run, as of this start.
+    pub fn runs(&self) -> &RunHistory {
+        &self.inner.history.runs
+    }
+
     /// Where this node runs, if this process was found to be a copy of it.
     pub fn original(&self) -> tokio::sync::watch::Receiver<Option<String>> {
         self.peers().belonging.original.subscribe()
@@ -114,16 +129,20 @@ pub(crate) async fn check_sender(host: &Host, hello: &PeerHello) -> Result<(), S
         return Ok(());
     }
     if hello.node_id != own.node_id.0 {
-        return check_address(host, NodeId(hello.node_id), &hello.address).await;
-    }
-    if !hello.address.is_empty() && hello.address != *own_address {
+        let node = NodeId(hello.node_id);
+        check_address(host, node, &hello.address).await?;
+        if host.peers().is_clone(hello).await {
+            return Err(Box::pin(refusal(host, node, &hello.address)).await);
+        }
+    } else if !hello.address.is_empty() && hello.address != *own_address {
         // The sender has moved away from here, and a quorum has registered it: see `look_back`.
-        let age = host.parts().seams.clock.monotonic().saturating_sub(host.inner.history.started);
-        if SETTLED_AFTER <= age && host.original().borrow().is_none() {
-            let refusal = Box::pin(refusal(host, own.node_id, own_address)).await;
-            if !refusal.details().is_empty() {
-                return Err(refusal);
-            }
+        let history = &host.inner.history;
+        let is_original = match hello.move_time_ms {
+            0 => history.started + SETTLED_AFTER <= host.parts().seams.clock.monotonic(),
+            time => history.runs.was_running(Timestamp(time)),
+        };
+        if is_original && host.original().borrow().is_none() {
+            return Err(Box::pin(refusal(host, own.node_id, own_address)).await);
         }
         host.peers().belonging.note_copy(&hello.address);
     }
@@ -183,11 +202,14 @@ pub(crate) async fn look_back(host: Host) {
 async fn look_at(host: &Host, address: &str) {
     let (identity, Seams { dial, offload, .. }) = (host.identity(), &host.parts().seams);
     let own = &host.registration().peer_address;
+    let move_time = host.inner.history.runs.move_time(address);
+    let move_time = move_time.filter(|_| host.protocol().has_format(FORMAT_8)).unwrap_or_default();
     // First without an address: a node of another cluster would take itself for misplaced.
     if runs_at(identity, address, dial, offload).await
         && catalog_answers(host).await
         && registered(host, identity.node_id).as_ref() == Some(own)
-        && let Some(refusal) = ask_same_node(identity, address, own, dial, offload).await
+        && let Some(refusal) =
+            ask_same_node(identity, address, (own, move_time.0), dial, offload).await
     {
         host.peers().belonging.heed(&refusal);
     }

@@ -127,7 +127,7 @@ pub async fn runs_at(
     dial: &Arc<dyn Dial>,
     offload: &Arc<dyn Offload>,
 ) -> bool {
-    let refusal = ask_same_node(identity, address, "", dial, offload).await;
+    let refusal = ask_same_node(identity, address, ("", 0), dial, offload).await;
     refusal.is_some_and(|refusal| refusal.details() == SAME_NODE)
 }
 
@@ -135,18 +135,18 @@ pub async fn runs_at(
 pub(super) async fn ask_same_node(
     identity: &Identity,
     address: &str,
-    own_address: &str,
+    (own_address, move_time_ms): (&str, u64),
     dial: &Arc<dyn Dial>,
     offload: &Arc<dyn Offload>,
 ) -> Option<Status> {
-    let channel = dial.channel(identity.node_id, address).ok()?;
+    let channel = dial.probe_channel(identity.node_id, address).ok()?;
     let fencing =
         Fencing::new(identity.node_id, String::new(), StoredFailovers::none(), offload.clone());
     let stamp = Stamp::new(StoredFormat::oldest(), offload.clone());
     let peers =
-        Peers::new(identity.clone(), own_address.to_owned(), dial.clone(), 1, fencing, stamp);
+        Peers::new(identity.clone(), own_address.to_owned(), dial.clone(), 1, fencing, stamp, 0);
     let request = CallRequest {
-        hello: peers.hello(identity.node_id).encode_to_vec().into(),
+        hello: PeerHello { move_time_ms, ..peers.hello(identity.node_id) }.encode_to_vec().into(),
         kind: CallKind::Vitals.number(),
         content: Bytes::new(),
     };

@@ -284,14 +284,20 @@ impl Host {
         if request.cluster_id.is_none() {
             self.recovery().check_join().map_err(Status::unavailable)?;
         }
+        let instance = u128::from_be_bytes(instance);
+        let member = || self.catalog().borrow().node_by_instance(instance).map(|node| node.node_id);
+        // The catalog here may need the caller's vote before it can replay who that is. The caller's next
+        // handshake says so.
+        if request.cluster_id.is_some() && member().is_none() && !catalog_answers(self).await {
+            return Ok(self.join_reply(NodeId(0)));
+        }
         // The founder may be asked before it has finished founding, and is to get the first id.
         let mut catalog = self.catalog();
         let founded = catalog.wait_for(|catalog| catalog.nodes.contains_key(&identity.node_id));
         if !matches!(tokio::time::timeout(ANNOUNCE_TIMEOUT, founded).await, Ok(Ok(_))) {
             return Err(Status::unavailable("the cluster is not founded yet"));
         }
-        let instance = u128::from_be_bytes(instance);
-        let member = self.catalog().borrow().node_by_instance(instance).map(|node| node.node_id);
+        let member = member();
         if let Some(member) = member {
             copy_check::check_address(self, member, &node.peer_address).await?;
         }
@@ -304,18 +310,23 @@ impl Host {
         let admitted = fencing.admit(node_id, &node.region, &[]);
         admitted.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         self.peers().set_address(node_id, &node.peer_address);
+        Ok(self.join_reply(node_id))
+    }
+
+    fn join_reply(&self, node_id: NodeId) -> JoinReply {
+        let (identity, fencing) = (self.identity(), &self.peers().fencing);
         let known = |(id, address): (NodeId, String)| KnownPeer { node_id: id.0, address };
         let own = (identity.node_id, self.registration().peer_address.clone());
         let mut peers = self.peers().addresses();
         peers.push(own);
         peers.retain(|(id, _)| *id != node_id && fencing.permit(*id).is_ok());
-        Ok(JoinReply {
-            cluster_id,
+        JoinReply {
+            cluster_id: Bytes::copy_from_slice(&identity.cluster_id.to_be_bytes()),
             cluster_epoch: u32::from(node_id.cluster_epoch()),
             node_id: node_id.0,
             peers: peers.into_iter().map(known).collect(),
             failovers: fencing.to_wire().1,
-        })
+        }
     }
 
     /// Refuses a join at a fenced node, and one that would get an id which a failover names.

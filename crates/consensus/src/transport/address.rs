@@ -4,6 +4,7 @@
 //! Not here: telling the other process that it is a copy (`host::copy_check`).
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anchorhold_model::NodeId;
@@ -53,10 +54,9 @@ impl Peers {
             // A task of its own: at a silent address it takes longer than the caller waits for a handshake.
             let check = tokio::spawn(async move {
                 let _moving = moving;
-                let answer =
-                    tokio::time::timeout(ANSWER_MAX, peers.announced_at(node, &known)).await;
+                let answer = tokio::time::timeout(ANSWER_MAX, peers.hello_at(node, &known)).await;
                 // Both addresses may lead to one process, as a name and its IP address do.
-                if answer.ok().flatten().is_some_and(|announced| announced != wanted) {
+                if answer.ok().flatten().is_some_and(|hello| hello.address != wanted) {
                     return Err(known);
                 }
                 // Otherwise another address has become known meanwhile, and is asked next.
@@ -74,15 +74,33 @@ impl Peers {
         Ok(())
     }
 
-    /// The address that a node announces, if it accepts a link at `address`.
-    async fn announced_at(&self, node: NodeId, address: &str) -> Option<String> {
-        let mut client = PeerClient::new(self.dial.channel(node, address).ok()?);
+    /// Whether a caller announces an address at which another process answers as the same node. A peer that
+    /// has restarted has no live link, so it does not wait for this.
+    pub(crate) async fn is_clone(&self, caller: &PeerHello) -> bool {
+        let node = NodeId(caller.node_id);
+        let is_other = |id: u64| id != 0 && caller.process_id != 0 && id != caller.process_id;
+        let is_in_doubt = self.get(node).is_some_and(|peer| {
+            is_other(peer.place.process_id.load(Ordering::Relaxed))
+                && peer.control.is_connected()
+                && !peer.is_lost()
+        });
+        if !is_in_doubt || caller.address.is_empty() {
+            return false;
+        }
+        let asked =
+            tokio::time::timeout(ANSWER_MAX, Box::pin(self.hello_at(node, &caller.address)));
+        asked.await.ok().flatten().is_some_and(|hello| is_other(hello.process_id))
+    }
+
+    /// The handshake of a node, if it accepts a link at `address`.
+    async fn hello_at(&self, node: NodeId, address: &str) -> Option<PeerHello> {
+        let mut client = PeerClient::new(self.dial.probe_channel(node, address).ok()?);
         // Without this node's address, which the other one might check in turn.
         let content = PeerHello { address: String::new(), ..self.hello(node) };
         let (kind, content) = (MessageKind::Hello.number(), content.encode_to_vec().into());
         let messages = vec![LinkMessage { kind, content, ..LinkMessage::default() }];
         let answers = client.link(tokio_stream::once(LinkFrame { messages })).await.ok()?;
         let first = answers.into_inner().message().await.ok()??.messages.into_iter().next()?;
-        Some(PeerHello::decode(first.content).ok()?.address)
+        PeerHello::decode(first.content).ok()
     }
 }

@@ -1,23 +1,27 @@
 //! Keeps a copy of a node's data directory from running, and remembers that it was refused.
 //!
 //! The file `peers` has the catalog's addresses, and after them each address at which this directory
-//! was started, in order.
+//! was started, in order. The file `runs` says when.
 //!
 //! Not here: which of two running processes is the copy (`consensus::host::copy_check`).
 
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use anchorhold_consensus::{Exit, Host, runs_at};
-use anchorhold_model::NodeId;
+use anchorhold_consensus::{Exit, FORMAT_8, Host, RunHistory, runs_at};
+use anchorhold_model::{NodeId, Timestamp};
 use futures::future::join_all;
 
 use super::NodeSeams;
 use super::data_dir::{COPY_FILE, DataDir};
 use crate::config::NodeConfig;
-use crate::error::NodeError;
+use crate::core::Core;
+use crate::error::{DataDirError, NodeError};
 
 /// Own addresses that a directory remembers, at most.
 const HISTORY_MAX: usize = 100;
+/// How often a directory notes that it still runs.
+const RUN_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Refuses a directory that was refused before, or whose node answers elsewhere. This comes before the
 /// peer port is bound, so whoever answers is another process.
@@ -59,6 +63,33 @@ pub(super) async fn exit_if_copy(host: Host, data_dir: Weak<DataDir>, exit: Arc<
     }
 }
 
+/// The directory's runs, with one that begins now.
+pub(super) fn begin_run(data_dir: &DataDir, address: &str, now: Timestamp) -> RunHistory {
+    let mut runs = data_dir.runs();
+    runs.start(address, now);
+    runs
+}
+
+/// Stores until when this process has run.
+pub(super) async fn record_run(core: Arc<Core>, data_dir: Weak<DataDir>) {
+    let (mut runs, mut is_failing) = (core.host.runs().clone(), false);
+    loop {
+        if let Some(data_dir) =
+            data_dir.upgrade().filter(|_| core.host.protocol().has_format(FORMAT_8))
+        {
+            runs.extend_to(core.clock.wall());
+            let mut stored = Ok(());
+            core.offload.in_place(&mut || stored = data_dir.set_runs(&runs));
+            if let (false, Err(error)) =
+                (std::mem::replace(&mut is_failing, stored.is_err()), stored)
+            {
+                tracing::warn!(%error, "cannot note that this node runs; will retry");
+            }
+        }
+        tokio::time::sleep(RUN_INTERVAL).await;
+    }
+}
+
 /// The addresses at which this directory was started.
 pub(super) fn history(data_dir: &DataDir, node: NodeId) -> Vec<(NodeId, String)> {
     let mut own = data_dir.peers();
@@ -68,27 +99,31 @@ pub(super) fn history(data_dir: &DataDir, node: NodeId) -> Vec<(NodeId, String)>
     own.split_off(first)
 }
 
-/// Adds an address to the history, before the catalog can learn it.
-pub(super) fn note_address(data_dir: &DataDir, node: NodeId, address: &str) {
+/// Adds an address to the history, before the catalog can learn it. A later start would otherwise take it
+/// for a copy's.
+pub(super) fn note_address(
+    data_dir: &DataDir,
+    node: NodeId,
+    address: &str,
+) -> Result<(), DataDirError> {
     let (mut peers, mut own) = (data_dir.peers(), history(data_dir, node));
     if own.last().is_some_and(|(_, last)| last == address) {
-        return;
+        return Ok(());
     }
     own.push((node, address.to_owned()));
     let mut is_first = true;
     peers.retain(|(id, _)| *id != node || std::mem::take(&mut is_first));
     peers.extend_from_slice(&own[own.len().saturating_sub(HISTORY_MAX)..]);
-    if let Err(error) = data_dir.set_peers(&peers) {
-        tracing::warn!(%error, "cannot save this node's address");
-    }
+    data_dir.set_peers(&peers)
 }
 
 fn mark(data_dir: &DataDir, node: NodeId, address: String) -> NodeError {
-    if let Err(error) = data_dir.set_original(&address) {
+    // Once the refusal is lifted, this directory may take the place of that one.
+    let marked =
+        data_dir.set_original(&address).and_then(|()| note_address(data_dir, node, &address));
+    if let Err(error) = marked {
         tracing::error!(%error, "cannot note that this data directory is a copy");
     }
-    // Once the refusal is lifted, this directory may take the place of that one.
-    note_address(data_dir, node, &address);
     copied(data_dir, node, address)
 }
 
@@ -107,11 +142,11 @@ mod tests {
         let at = |node, address: &str| (NodeId(node), address.to_owned());
         data.set_peers(&[at(1, "a"), at(2, "b")]).unwrap();
         for address in ["c", "c", "a"] {
-            note_address(&data, NodeId(1), address);
+            note_address(&data, NodeId(1), address).unwrap();
         }
         assert_eq!(data.peers(), [at(1, "a"), at(2, "b"), at(1, "a"), at(1, "c"), at(1, "a")]);
         for number in 0..HISTORY_MAX {
-            note_address(&data, NodeId(1), &number.to_string());
+            note_address(&data, NodeId(1), &number.to_string()).unwrap();
         }
         assert_eq!(data.peers()[..3], [at(1, "a"), at(2, "b"), at(1, "0")]);
         assert_eq!(data.peers().len(), 2 + HISTORY_MAX);

@@ -108,6 +108,12 @@ impl Dial for TlsDial {
         self.channel_at(announced, self.addresses.get(announced).map_or(announced, String::as_str))
     }
 
+    fn probe_channel(&self, _peer: NodeId, address: &str) -> Result<Channel, String> {
+        let endpoint =
+            peer_endpoint("https", self.addresses.get(address).map_or(address, String::as_str))?;
+        Ok(self.tls.peer_channel_with(Some(&self.resolver), endpoint, host_of(address), |_| {}))
+    }
+
     fn channels_to_all<'a>(
         &'a self,
         address: &'a str,
