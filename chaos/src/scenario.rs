@@ -177,6 +177,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("lagging-copy", include_str!("../scenarios/lagging-copy.toml")),
     ("pinned-region-loss", include_str!("../scenarios/pinned-region-loss.toml")),
     ("region-heal", include_str!("../scenarios/region-heal.toml")),
+    ("distant-regions", include_str!("../scenarios/distant-regions.toml")),
     ("quorum-loss", include_str!("../scenarios/quorum-loss.toml")),
     ("quorum-loss-six", include_str!("../scenarios/quorum-loss-six.toml")),
     ("idle-shards", include_str!("../scenarios/idle-shards.toml")),
@@ -233,6 +234,7 @@ const TOPOLOGIES: &[(&str, &str)] = &[
     ("two-regions-spare", include_str!("../../cluster/two-regions-spare.toml")),
     ("three-regions", include_str!("../../cluster/three-regions.toml")),
     ("three-small-regions", include_str!("../topologies/three-small-regions.toml")),
+    ("three-distant-regions", include_str!("../topologies/three-distant-regions.toml")),
     ("three-sized-disks", include_str!("../topologies/three-sized-disks.toml")),
     ("six-sized-disks", include_str!("../topologies/six-sized-disks.toml")),
 ];

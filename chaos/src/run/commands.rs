@@ -5,6 +5,7 @@
 //!
 //! Not here: what a command means (`scenario::command`), judging (`judge::regions`).
 
+mod accounts;
 mod aliases;
 mod canary;
 mod catch_up;
@@ -22,12 +23,13 @@ mod upgrade;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_client::{AdminClient, Client, admin_v1, v1};
+use anchorhold_client::{AdminClient, Client, admin_v1};
 use anyhow::Context as _;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use self::accounts::NewAccounts;
 use self::aliases::AliasAccount;
 use self::canary::Canary;
 use self::flood::FloodAccount;
@@ -45,8 +47,7 @@ pub(super) struct Commands {
     last_failover: Option<FailoverEvent>,
     /// Whether a failover has begun and is not complete.
     pub(super) is_failing_over: bool,
-    /// The region and a client of each account that `create_account` made.
-    accounts: Vec<(String, Client)>,
+    accounts: NewAccounts,
     canaries: Vec<Canary>,
     aliases: Option<AliasAccount>,
     flood_account: Option<FloodAccount>,
@@ -64,7 +65,7 @@ impl Commands {
             rng: StdRng::seed_from_u64(seed),
             last_failover: None,
             is_failing_over: false,
-            accounts: Vec::new(),
+            accounts: NewAccounts::default(),
             canaries: Vec::new(),
             aliases: None,
             flood_account: None,
@@ -91,7 +92,7 @@ impl Commands {
     }
 
     async fn one(&mut self, kind: &CommandKind, longest: Duration) -> anyhow::Result<()> {
-        let run = &*self.run;
+        let (run, accounts, rng) = (&*self.run, &mut self.accounts, &mut self.rng);
         let lost = || self.last_failover.as_ref().context("there was no failover before it");
         match kind.clone() {
             CommandKind::Pin { region } => {
@@ -123,10 +124,10 @@ impl Commands {
                 (self.last_failover, self.is_failing_over) = (Some(done), false);
             }
             CommandKind::RefusedFailover { region } => failover::refused(run, &region).await?,
-            CommandKind::CreateAccount { region } => {
-                let client = use_new_account(run, &region, &mut self.rng).await?;
-                self.accounts.push((region, client));
-            }
+            CommandKind::CreateAccount { region } => accounts.create(run, region, rng).await?,
+            CommandKind::ImportAccount { region } => accounts.import(run, region, rng).await?,
+            CommandKind::RestoreAccount { region } => accounts.restore(run, region, rng).await?,
+            CommandKind::CheckAccounts {} => accounts.check(run).await?,
             CommandKind::MoveAliases { region } => self.move_aliases(&region).await?,
             CommandKind::EraseUser { region } => self.erase_user(&region, longest).await?,
             CommandKind::CheckAliases {} => self.check_aliases().await?,
@@ -192,14 +193,6 @@ impl Commands {
         };
         self.aliases.insert(account).start(&self.run, self.rng.random()).await
     }
-}
-
-/// Creates an account, and writes to it.
-async fn use_new_account(run: &Run, region: &str, rng: &mut StdRng) -> anyhow::Result<Client> {
-    let client = new_account(run, region, rng).await?.0;
-    let pose = Some(v1::Pose::on_earth(0.0, 0.0, 0.0));
-    client.create_anchor(v1::Anchor { pose, ..Default::default() }).await?;
-    Ok(client)
 }
 
 async fn set_paused(run: &Run, paused: bool) -> anyhow::Result<()> {

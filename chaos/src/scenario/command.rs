@@ -75,6 +75,18 @@ pub enum CommandKind {
         /// The account's region.
         region: String,
     },
+    /// The same for an account that is pre-split first, as by `import`.
+    ImportAccount {
+        /// The account's region.
+        region: String,
+    },
+    /// The same for an account that is restored.
+    RestoreAccount {
+        /// The account's region.
+        region: String,
+    },
+    /// Reads and writes all accounts that these three commands have made.
+    CheckAccounts {},
     /// Creates anchors in an account of its own, as fast as the cluster lets it.
     Flood {
         /// Writers, each with one call at a time.
@@ -207,6 +219,8 @@ impl CommandKind {
             | Self::Failover { region, .. }
             | Self::RefusedFailover { region }
             | Self::CreateAccount { region }
+            | Self::ImportAccount { region }
+            | Self::RestoreAccount { region }
             | Self::MoveAliases { region }
             | Self::EraseUser { region }
             | Self::Check(Expectation::PairCatchesUp { region, .. })
@@ -222,6 +236,7 @@ impl CommandKind {
             | Self::Rejoin {}
             | Self::SearchCanaries {}
             | Self::CheckAliases {}
+            | Self::CheckAccounts {}
             | Self::Upgrade { .. }
             | Self::RollBack {}
             | Self::Finalize {}
@@ -275,6 +290,9 @@ impl fmt::Display for CommandKind {
             Self::Recover { .. } => f.write_str("recover"),
             Self::RefusedFailover { region } => write!(f, "refused_failover {region}"),
             Self::CreateAccount { region } => write!(f, "create_account in {region}"),
+            Self::ImportAccount { region } => write!(f, "import_account in {region}"),
+            Self::RestoreAccount { region } => write!(f, "restore_account in {region}"),
+            Self::CheckAccounts {} => write!(f, "check_accounts"),
             Self::Flood { writers, .. } => write!(f, "flood with {writers} writers"),
             Self::CheckFenced {} => f.write_str("check_fenced"),
             Self::Salvage {} => f.write_str("salvage"),

@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
+use super::accounts::NewAccounts;
 use super::failover::unused_id_in;
 use super::headroom::AcceptedLoss;
 use super::upgrade::is_drained;
@@ -27,7 +28,7 @@ const SHARDS_MAX: usize = 16;
 pub(super) async fn run(
     run: &Run,
     expectation: &Expectation,
-    accounts: &[(String, Client)],
+    accounts: &NewAccounts,
     accepted_loss: &mut Option<AcceptedLoss>,
     longest: Duration,
 ) -> anyhow::Result<()> {
@@ -42,8 +43,7 @@ pub(super) async fn run(
         }
         Expectation::DrainWaits { node } => drain_waits(run, node).await,
         Expectation::PairCatchesUp { region, map_bytes } => {
-            let clients: Vec<Client> =
-                accounts.iter().filter(|it| it.0 == *region).map(|it| it.1.clone()).collect();
+            let clients = accounts.clients(run, region).await?;
             ensure!(!clients.is_empty(), "no `create_account` in {region} came before it");
             catch_up::check(run, region, &clients, *map_bytes, longest).await
         }
