@@ -34,7 +34,8 @@ pub struct ConsensusConfig {
     pub entry_commands_max: usize,
     /// Commands are batched into one log entry up to this many bytes.
     pub entry_bytes_max: usize,
-    /// A shard has at most this many log entries that are proposed but not yet applied.
+    /// A shard has at most this many log entries that are proposed but not yet applied. One with voters in
+    /// distant regions may have seven more.
     pub entries_in_flight_max: usize,
     /// On a busy node, a write waits at most this long to be batched with other writes. 0 turns the wait
     /// off.

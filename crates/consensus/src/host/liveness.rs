@@ -24,9 +24,16 @@ impl NodeLiveness<'_> {
         self.0.peers().get(node).is_some_and(|peer| peer.liveness().is_blocked())
     }
 
-    /// How long entries for a peer wait in a link that moves bytes. It is zero if the link moves none.
+    /// How long entries for a peer wait in a link that moves bytes, or behind a snapshot. It is zero if the
+    /// link moves none.
     pub fn send_delay(self, node: NodeId) -> Duration {
-        self.0.peers().get(node).map_or(Duration::ZERO, |peer| peer.liveness().send_delay())
+        let Some(peer) = self.0.peers().get(node) else { return Duration::ZERO };
+        peer.liveness().send_delay().max(peer.liveness().snapshot_delay.get().unwrap_or_default())
+    }
+
+    /// What a peer has applied of the catalog, if it has said so in the last seconds. None does before format 8.
+    pub fn catalog_index(self, node: NodeId) -> Option<u64> {
+        self.0.peers().get(node)?.liveness().catalog_index.get()
     }
 
     /// The peers whose announced name did not resolve at the last lookup.

@@ -582,6 +582,7 @@ impl ReplicaClient {
                 biased;
                 sent = futures::future::try_join(feed, install) => sent,
                 reason = peer.liveness().until_broken() => Err(reason.into()),
+                never = peer.liveness().time_snapshot() => match never {},
             }
         });
         let ((), reply) = sent.await.ok_or_else(|| FENCED_OFF.to_owned())??;

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{Command, Entry, Outcome, ShardId, Stamp, row};
 use openraft::errors::{ClientWriteError, RaftError};
 use parking_lot::Mutex;
-use tokio::sync::{RwLock, Semaphore, mpsc, oneshot};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, RwLock, Semaphore, mpsc, oneshot, watch};
 
 use crate::error::{LeaderHint, ProposeError};
 use crate::format::header::normal_payload;
@@ -34,6 +35,14 @@ const LITTLE_SHARE: usize = 256;
 /// A write waits for its batch at most so many times as long as its shard's last round took. A shard on
 /// fast disks is then not held up for long by one that spans regions.
 const DELAY_ROUNDS_MAX: u32 = 2;
+
+/// A shard with voters in several regions begins a further round after this time, and does not wait for a
+/// round trip between them.
+const PIPELINE_INTERVAL: Duration = Duration::from_millis(20);
+/// Such rounds at once, beside `entries_in_flight_max`.
+const PIPELINE_ROUNDS_MAX: usize = 7;
+/// None begins while so many bytes are in flight: then the link's bandwidth is the limit.
+const PIPELINE_BYTES_MAX: usize = 1 << 20;
 
 struct Waiting {
     commands: Vec<Command>,
@@ -89,6 +98,9 @@ impl Proposer {
             entry_bytes_max: config.entry_bytes_max,
             entry_commands_max: config.entry_commands_max,
             permits: Arc::new(Semaphore::new(config.entries_in_flight_max)),
+            pipeline: Arc::new(Semaphore::new(PIPELINE_ROUNDS_MAX)),
+            bytes_in_flight: AtomicUsize::default(),
+            catalog: parts.catalog.subscribe(),
         };
         tokio::spawn(rounds.run(waiting));
         Self {
@@ -152,6 +164,9 @@ struct Rounds {
     entry_bytes_max: usize,
     entry_commands_max: usize,
     permits: Arc<Semaphore>,
+    pipeline: Arc<Semaphore>,
+    bytes_in_flight: AtomicUsize,
+    catalog: watch::Receiver<Arc<CatalogState>>,
 }
 
 impl Rounds {
@@ -159,7 +174,7 @@ impl Rounds {
         let this = Arc::new(self);
         let mut carried = None;
         loop {
-            let Ok(permit) = this.permits.clone().acquire_owned().await else { return };
+            let Ok(permit) = this.permit().await else { return };
             let first = match carried.take() {
                 Some(first) => first,
                 None => match queue.recv().await {
@@ -193,6 +208,34 @@ impl Rounds {
         }
     }
 
+    /// Waits until the next round may begin.
+    async fn permit(&self) -> Result<OwnedSemaphorePermit, AcquireError> {
+        let pipelined = async {
+            loop {
+                // The last round passes the gate first, so entries keep their order.
+                drop(self.gate.read().await);
+                tokio::time::sleep(PIPELINE_INTERVAL).await;
+                if self.bytes_in_flight.load(Ordering::Relaxed) < PIPELINE_BYTES_MAX {
+                    return Arc::clone(&self.pipeline).acquire_owned().await;
+                }
+            }
+        };
+        let is_distant = PIPELINE_INTERVAL < *self.last_round.lock() && self.spans_regions();
+        tokio::select! {
+            biased;
+            permit = Arc::clone(&self.permits).acquire_owned() => permit,
+            permit = pipelined, if is_distant => permit,
+        }
+    }
+
+    fn spans_regions(&self) -> bool {
+        let catalog = self.catalog.borrow();
+        let voters =
+            catalog.shards.get(&self.shard_id).into_iter().flat_map(|shard| shard.voters());
+        let mut regions = voters.filter_map(|it| Some(&catalog.nodes.get(&it.node_id)?.region));
+        regions.next().is_some_and(|first| regions.any(|region| region != first))
+    }
+
     /// Gives a write back if somebody still waits for it. Who has given up takes its outcome for unknown,
     /// and may have sent the same again: a shard that did both would never catch up.
     fn wanted(&self, waiting: Waiting) -> Option<Waiting> {
@@ -217,11 +260,13 @@ impl Rounds {
         }
         let entry = Entry { stamp: Stamp { time: self.stamper.now() }, commands };
         let payload = normal_payload(&row::encode_entry(&entry));
+        self.bytes_in_flight.fetch_add(bytes, Ordering::Relaxed);
         drop(self.gate.read().await);
         let began = self.clock.monotonic();
         let result = self.raft.client_write(payload).await;
         *self.last_round.lock() = self.clock.monotonic().saturating_sub(began);
         drop(tickets);
+        self.bytes_in_flight.fetch_sub(bytes, Ordering::Relaxed);
         self.load.remove(bytes);
         match result {
             Ok(response) => match response.data {

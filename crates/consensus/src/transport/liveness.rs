@@ -4,6 +4,7 @@
 //!
 //! Not here: when to probe (`worker::probe`), when silence becomes suspicion (`health::liveness`).
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use anchorhold_proto::peer_v1::peer_client::PeerClient;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::{Peer, Peers};
 use crate::format::protocol::FORMAT_7;
@@ -28,6 +30,23 @@ const OLD_CONNECTION_GRACE: Duration = Duration::from_millis(300);
 /// How often a call that is in flight looks whether its peer is suspected.
 const CALL_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
+/// How long a [`Recent`] value counts. A stalled control stream is dialed again within that time.
+const RECENT_MAX: Duration = Duration::from_secs(6);
+
+/// A value that is forgotten unless it is set again.
+#[derive(Default)]
+pub(crate) struct Recent<T>(Mutex<Option<(T, Instant)>>);
+
+impl<T: Copy> Recent<T> {
+    pub(crate) fn get(&self) -> Option<T> {
+        self.0.lock().filter(|(_, time)| time.elapsed() < RECENT_MAX).map(|(value, _)| value)
+    }
+
+    pub(crate) fn set(&self, value: T) {
+        *self.0.lock() = Some((value, Instant::now()));
+    }
+}
+
 /// What the links to one peer share with the workers. Each `take_` method has one caller.
 #[derive(Default)]
 pub(crate) struct Liveness {
@@ -41,6 +60,10 @@ pub(crate) struct Liveness {
     /// Whether small responses arrive, but the data stream carries nothing.
     is_blocked: AtomicBool,
     send_delay: Mutex<Duration>,
+    /// How long the slowest snapshot to the peer has been under way.
+    pub(crate) snapshot_delay: Recent<Duration>,
+    /// What the peer has applied of the catalog, by its response to a probe.
+    pub(crate) catalog_index: Recent<u64>,
     slack: Mutex<Duration>,
     round_trip: Mutex<Option<Duration>>,
     /// Ends the backoff of links that are down.
@@ -95,6 +118,18 @@ impl Liveness {
 
     pub(crate) fn set_send_delay(&self, delay: Duration) {
         *self.send_delay.lock() = delay;
+    }
+
+    /// Keeps `snapshot_delay` up to date for a transfer that begins now.
+    pub(crate) async fn time_snapshot(&self) -> Infallible {
+        let begun = Instant::now();
+        loop {
+            tokio::time::sleep(RECENT_MAX / 24).await;
+            if self.verdict() == Verdict::Alive && self.snapshot_delay.get() < Some(begun.elapsed())
+            {
+                self.snapshot_delay.set(begun.elapsed());
+            }
+        }
     }
 
     /// Ends, with the reason, once a call that begins now has no hope of a response.

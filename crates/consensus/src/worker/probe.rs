@@ -22,7 +22,6 @@ use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 
 use self::streams::StreamProbes;
-use crate::format::wire;
 use crate::health::liveness::{Delays, Detector, LAG_CAP, Observation, TICK, TIMER_SLACK, slack};
 use crate::health::slow_link::RegionLinks;
 use crate::health::starvation::{Starvation, usual_lag};
@@ -191,7 +190,10 @@ impl Target {
             return self.detector.confirm_suspicion();
         }
         // A request may go without a response, but a probe only on a stalled stream.
-        let is_probed = is_watched || self.is_measured || streams.is_control_waiting;
+        let is_probed = is_watched
+            || self.is_measured
+            || streams.is_control_waiting
+            || self.streams.is_quiet(now);
         let is_due = is_watched && !is_heard || tick.is_round && is_probed;
         if is_due && self.probe.is_none() {
             let (peer, clock) = (Arc::clone(peer), Arc::clone(&registry.parts().seams.clock));
@@ -199,7 +201,11 @@ impl Target {
                 let sent = clock.monotonic();
                 let response = peer.probe(PROBE_TIMEOUT).await?;
                 let round_trip = clock.monotonic().saturating_sub(sent);
-                Some((round_trip, wire::decode("a node's delays", &response).ok()?))
+                let (delays, rest) = postcard::take_from_bytes(&response).ok()?;
+                if let Ok(applied) = postcard::from_bytes(rest) {
+                    peer.liveness().catalog_index.set(applied);
+                }
+                Some((round_trip, delays))
             }));
         }
     }

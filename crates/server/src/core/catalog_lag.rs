@@ -10,7 +10,8 @@
 //!
 //! A node that has a leader checks only when that leader tells it to, and is stale once it has not
 //! advanced for 10 s. A node that only small messages reach, from any peer, is stale without a read
-//! index: its requests for one may wait behind a large message, while the calls that it forwards pass.
+//! index: its requests for one may wait behind a large message, while the calls that it forwards pass. It
+//! is current only while the probes show that no peer is ahead of it.
 //!
 //! A node that has just started may have missed any change, so calls wait until it has caught up, or
 //! until no quorum is to be had.
@@ -135,7 +136,8 @@ pub(crate) async fn run(core: Arc<Core>) {
             || quorum_seen_at + GRACE + liveness.starvation_delay() < now
             || state == State::Current && (core.host.is_fenced() || lacks_voters(&core));
         lag.serves_unconfirmed.store(serves, Ordering::Relaxed);
-        let is_stale = matches!(state, State::Stale { .. }) || !has_leader && is_blocked(&core);
+        let is_stale = matches!(state, State::Stale { .. })
+            || !has_leader && is_blocked_and_behind(&core, applied);
         match (lag.is_stale.swap(is_stale, Ordering::Relaxed), is_stale) {
             (false, true) => tracing::warn!("{STALE}; refusing API keys and tokens"),
             (true, false) => tracing::info!("the catalog has caught up; accepting keys and tokens"),
@@ -149,11 +151,12 @@ pub(crate) fn request_check(core: &Core) {
     core.catalog_lag.is_check_due.store(true, Ordering::Relaxed);
 }
 
-/// Whether this node hears no peer, although small messages pass to some.
-fn is_blocked(core: &Core) -> bool {
-    let catalog = core.catalog();
+/// Whether this node hears no peer, although small messages pass to one that may have applied more.
+fn is_blocked_and_behind(core: &Core, applied: u64) -> bool {
+    let (catalog, liveness) = (core.catalog(), NodeLiveness(&core.host));
+    let is_ahead = |node| liveness.catalog_index(node).is_none_or(|index| applied < index);
     let peers = || catalog.nodes.keys().copied().filter(|node| *node != core.place.node);
-    peers().any(|node| NodeLiveness(&core.host).is_blocked(node))
+    peers().any(|node| liveness.is_blocked(node) && is_ahead(node))
         && !peers().any(|node| core.host.is_heard(node))
 }
 

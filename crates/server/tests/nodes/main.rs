@@ -11,6 +11,7 @@ mod backup;
 mod belonging;
 mod cut_links;
 mod deadlines;
+mod distant_regions;
 mod fencing;
 mod finalize;
 mod grants;

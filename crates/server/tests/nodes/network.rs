@@ -1,15 +1,19 @@
-//! Links between running nodes that a test can cut.
+//! Links between running nodes that a test can cut, delay and narrow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use anchorhold_model::{AnchorId, RequestId, ShardId};
 use anchorhold_proto::convert::pose_from_wire;
+use futures::future::OptionFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 use crate::cluster::{Cluster, geo};
 
@@ -22,8 +26,9 @@ const PACKET_BYTES_MAX: usize = 1_450;
 /// A proxy for each direction of each link.
 pub(crate) struct Network {
     cuts: watch::Sender<Cuts>,
-    /// The node at which large packets are dropped.
-    blocked: watch::Sender<Option<usize>>,
+    /// The nodes at which large packets are dropped.
+    blocked: watch::Sender<Vec<usize>>,
+    wan: Arc<Mutex<Wan>>,
     /// Each node's `peer_dial`.
     dials: Vec<BTreeMap<String, String>>,
     _proxies: JoinSet<()>,
@@ -35,17 +40,19 @@ impl Network {
         let peers: Vec<SocketAddr> =
             cluster.nodes.iter().flatten().map(|node| node.addresses().peer).collect();
         let (cuts, mut proxies) = (watch::Sender::new(Cuts::new()), JoinSet::new());
-        let blocked = watch::Sender::new(None);
+        let blocked = watch::Sender::new(Vec::new());
+        let regions = cluster.nodes.iter().flatten().map(|node| node.core().place.region.clone());
+        let wan = Arc::new(Mutex::new(Wan { regions: regions.collect(), ..Wan::default() }));
         let mut dials = vec![BTreeMap::new(); peers.len()];
         for (from, dial) in dials.iter_mut().enumerate() {
             for (to, peer) in peers.iter().enumerate().filter(|(to, _)| *to != from) {
                 let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
                 dial.insert(peer.to_string(), port.local_addr().unwrap().to_string());
-                let link = (from.min(to), from.max(to));
-                proxies.spawn(proxy(port, *peer, link, cuts.subscribe(), blocked.subscribe()));
+                let way = Way { from, to, blocked: blocked.subscribe(), wan: Arc::clone(&wan) };
+                proxies.spawn(proxy(port, *peer, cuts.subscribe(), way));
             }
         }
-        let network = Self { cuts, blocked, dials, _proxies: proxies };
+        let network = Self { cuts, blocked, wan, dials, _proxies: proxies };
         cluster.stop_all().await;
         network.start_stopped(cluster).await;
         cluster.wait_healthy().await;
@@ -60,9 +67,19 @@ impl Network {
         }
     }
 
-    /// From now on each connection of this node stalls at its first large message.
-    pub(crate) fn drop_large_packets(&self, node: Option<usize>) {
-        self.blocked.send_replace(node);
+    /// From now on each connection of these nodes stalls at its first large message.
+    pub(crate) fn drop_large_packets(&self, nodes: impl IntoIterator<Item = usize>) {
+        self.blocked.send_replace(nodes.into_iter().collect());
+    }
+
+    /// Sets the round trip between regions, and what their links carry.
+    pub(crate) fn separate_regions(&self, round_trip: Duration, bytes_per_second: f64) {
+        self.wan.lock().unwrap().shape = Some((round_trip / 2, bytes_per_second));
+    }
+
+    /// The bytes that each node was sent since the last call.
+    pub(crate) fn take_received(&self) -> BTreeMap<usize, usize> {
+        std::mem::take(&mut self.wan.lock().unwrap().received)
     }
 
     /// From now on exactly these links carry nothing.
@@ -72,22 +89,17 @@ impl Network {
 }
 
 /// A cut connection stays open and silent, and ends when the link is back.
-async fn proxy(
-    port: TcpListener,
-    to: SocketAddr,
-    link: (usize, usize),
-    cuts: watch::Receiver<Cuts>,
-    blocked: watch::Receiver<Option<usize>>,
-) {
+async fn proxy(port: TcpListener, to: SocketAddr, cuts: watch::Receiver<Cuts>, way: Way) {
+    let link = (way.from.min(way.to), way.from.max(way.to));
     let mut connections = JoinSet::new();
     while let Ok((mut near, _)) = port.accept().await {
-        let (mut cuts, blocked) = (cuts.clone(), blocked.clone());
+        let (mut cuts, way) = (cuts.clone(), way.clone());
         connections.spawn(async move {
             let Ok(mut far) = TcpStream::connect(to).await else { return };
             drop((near.set_nodelay(true), far.set_nodelay(true)));
             let ((from_near, to_near), (from_far, to_far)) = (near.split(), far.split());
-            let out = copy(from_near, to_far, link, blocked.clone());
-            let back = copy(from_far, to_near, link, blocked);
+            let back = Way { from: way.to, to: way.from, ..way.clone() }.copy(from_far, to_near);
+            let out = way.copy(from_near, to_far);
             tokio::select! {
                 biased;
                 _ = cuts.wait_for(|cuts| cuts.contains(&link)) => {}
@@ -99,23 +111,69 @@ async fn proxy(
     }
 }
 
-/// Copies one direction. A large message waits while either end drops large packets.
-async fn copy(
-    mut from: ReadHalf<'_>,
-    mut to: WriteHalf<'_>,
-    link: (usize, usize),
-    mut blocked: watch::Receiver<Option<usize>>,
-) -> std::io::Result<()> {
-    let mut buffer = vec![0; 16 << 10];
-    loop {
-        let bytes = from.read(&mut buffer).await?;
-        if bytes == 0 {
-            return to.shutdown().await;
-        }
-        if PACKET_BYTES_MAX < bytes {
-            drop(blocked.wait_for(|node| ![Some(link.0), Some(link.1)].contains(node)).await);
-        }
-        to.write_all(&buffer[..bytes]).await?;
+/// One direction between two nodes.
+#[derive(Clone)]
+struct Way {
+    from: usize,
+    to: usize,
+    blocked: watch::Receiver<Vec<usize>>,
+    wan: Arc<Mutex<Wan>>,
+}
+
+impl Way {
+    /// A large message waits while either end drops large packets.
+    async fn copy(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> std::io::Result<()> {
+        let (sent, mut in_flight) = mpsc::channel(256);
+        let send = async move {
+            let (mut buffer, ends) = (vec![0; 16 << 10], [self.from, self.to]);
+            loop {
+                let bytes = from.read(&mut buffer).await?;
+                if bytes == 0 {
+                    return Ok(());
+                }
+                if PACKET_BYTES_MAX < bytes {
+                    let passes = |nodes: &Vec<usize>| !ends.iter().any(|end| nodes.contains(end));
+                    drop(self.blocked.wait_for(passes).await);
+                }
+                let times = self.wan.lock().unwrap().send(self.from, self.to, bytes);
+                let (departure, arrival) = times.unzip();
+                drop(sent.send((arrival, buffer[..bytes].to_vec())).await);
+                OptionFuture::from(departure.map(sleep_until)).await;
+            }
+        };
+        let deliver = async {
+            while let Some((arrival, bytes)) = in_flight.recv().await {
+                OptionFuture::from(arrival.map(sleep_until)).await;
+                to.write_all(&bytes).await?;
+            }
+            to.shutdown().await
+        };
+        futures::future::try_join(send, deliver).await.map(drop)
+    }
+}
+
+/// The links between regions. All connections from one region to another share one.
+#[derive(Default)]
+struct Wan {
+    /// Of each node.
+    regions: Vec<String>,
+    /// The delay one way, and the bytes a second.
+    shape: Option<(Duration, f64)>,
+    busy_until: BTreeMap<[String; 2], Instant>,
+    /// By node, from any region.
+    received: BTreeMap<usize, usize>,
+}
+
+impl Wan {
+    /// When some bytes have left, and when they arrive. `None` is at once.
+    fn send(&mut self, from: usize, to: usize, bytes: usize) -> Option<(Instant, Instant)> {
+        *self.received.entry(to).or_default() += bytes;
+        let link = [from, to].map(|node| self.regions[node].clone());
+        let (delay, rate) = self.shape.filter(|_| link[0] != link[1])?;
+        let now = Instant::now();
+        let busy_until = self.busy_until.entry(link).or_insert(now);
+        *busy_until = now.max(*busy_until) + Duration::from_secs_f64(bytes as f64 / rate);
+        Some((*busy_until, *busy_until + delay))
     }
 }
 

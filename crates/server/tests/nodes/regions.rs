@@ -61,7 +61,7 @@ pub(crate) async fn pair(cluster: &Cluster, region: &str, pair: &str) -> Result<
     cluster.regions(0).pair_regions(request).await.map(drop)
 }
 
-async fn span(cluster: &Cluster, others: &[&str]) -> Result<(), Status> {
+pub(crate) async fn span(cluster: &Cluster, others: &[&str]) -> Result<(), Status> {
     let others = others.iter().map(|name| (*name).to_owned()).collect();
     let request = admin::SpanRegionsRequest { region: "north".to_owned(), others };
     cluster.regions(0).span_regions(request).await.map(drop)

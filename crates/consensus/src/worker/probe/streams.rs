@@ -31,6 +31,11 @@ pub(super) struct StreamProbes {
 }
 
 impl StreamProbes {
+    /// Whether the data stream is not known to move bytes.
+    pub(super) fn is_quiet(&self, now: Duration) -> bool {
+        self.heard_at + QUIET_MAX <= now
+    }
+
     /// Sends a probe if one is due, and measures how long entries wait in the stream.
     pub(super) fn probe_data(&mut self, peers: &Peers, peer: &Peer, now: Duration, is_heard: bool) {
         let is_over =
@@ -44,8 +49,8 @@ impl StreamProbes {
                 self.delay = now.saturating_sub(self.sent_at);
             }
         }
-        let is_moving = now < self.heard_at + QUIET_MAX;
-        let delay = if is_moving { self.delay.max(self.last_delay) } else { Duration::ZERO };
+        let delay =
+            if self.is_quiet(now) { Duration::ZERO } else { self.delay.max(self.last_delay) };
         peer.liveness().set_send_delay(delay);
         if self.in_flight.is_none() && self.sent_at + PROBE_INTERVAL <= now {
             let is_padded = peers.has_receipts() && self.padded_at + PADDED_INTERVAL <= now;

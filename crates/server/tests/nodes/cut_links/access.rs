@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anchorhold_model::catalog::CatalogCommand;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::v1::token_service_client::TokenServiceClient;
 use anchorhold_proto::{Reason, admin_v1, v1};
@@ -251,6 +252,10 @@ async fn a_node_that_large_packets_do_not_reach_is_named_and_refuses_a_revoked_k
         status.into_inner().problems.into_iter().find(|it| it.starts_with(&named))
     })
     .await;
+    // A small entry would still reach the node. The revocation waits behind this large one.
+    let large = CatalogCommand::Bootstrap { cluster_id: 0, name: "rejected".repeat(500) };
+    let host = &core(&scene.cluster, good[0]).host;
+    host.propose_catalog(large, Duration::from_secs(60)).await.unwrap();
     scene.revoke_and_erase(good[0]).await;
     scene.until_write(bad, &scene.key, NODE_STARTING).await;
     for node in good {
@@ -259,4 +264,33 @@ async fn a_node_that_large_packets_do_not_reach_is_named_and_refuses_a_revoked_k
 
     scene.network.drop_large_packets(None);
     scene.until_only_the_owner_is_served().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a peer counts as blocked only after a padded probe and 8 s"]
+async fn local_reads_are_served_while_large_packets_reach_no_node() {
+    let Scene { cluster, network, key, .. } = &Scene::start(&[0, 1, 2]).await;
+    let create = v1::CreateAnchorRequest::from(geo(48.1, 11.5, 500.0));
+    let created = cluster.anchors(0, key).create_anchor(create).await.unwrap().into_inner();
+    let mut get = v1::GetAnchorRequest::from(created.anchor.unwrap().id.as_str());
+    for node in 0..3 {
+        cluster.anchors(node, key).get_anchor(get.clone()).await.unwrap();
+    }
+    network.drop_large_packets(0..3);
+    let cores = [0, 1, 2].map(|node| core(cluster, node));
+    eventually("all links are blocked, and the catalog has no leader", || async {
+        let mut views = cores.iter().map(|core| anchorhold_consensus::NodeLiveness(&core.host));
+        let is_blocked = views.all(|view| {
+            let blocked = cores.iter().filter(|other| view.is_blocked(other.place.node));
+            blocked.count() == 2 && !view.has_catalog_leader()
+        });
+        is_blocked.then_some(())
+    })
+    .await;
+    let consistency = v1::Consistency::Local.into();
+    get.read = Some(v1::ReadOptions { consistency, ..Default::default() });
+    for node in (0..3).cycle().take(30) {
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        cluster.anchors(node, key).get_anchor(get.clone()).await.unwrap();
+    }
 }
