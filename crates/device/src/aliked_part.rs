@@ -3,6 +3,7 @@
 
 use anchorhold_localization::{FeatureError, LandmarkMap};
 use anchorhold_mapping::extend_map;
+use nalgebra::Isometry3;
 
 use crate::convert::MapParts;
 
@@ -17,6 +18,7 @@ pub const NO_ROOM: &str = "the map is full, so it has no ALIKED part and is foun
 pub(crate) fn add_to_part(
     parts: &mut MapParts,
     added: Option<LandmarkMap>,
+    poses: &[Isometry3<f64>],
     warnings: &mut Vec<String>,
 ) -> Result<usize, FeatureError> {
     let room = MapParts::aliked_max(parts.first.feature_kind(), parts.first.len());
@@ -28,7 +30,7 @@ pub(crate) fn add_to_part(
         return Ok(0);
     }
     let (part, count) = match (stored, added) {
-        (Some(stored), Some(added)) => extend_map(&stored, &added, room)?,
+        (Some(stored), Some(added)) => extend_map(&stored, &added, poses, room)?,
         (Some(stored), None) => (prefix(&stored, room)?, 0),
         (None, Some(added)) => (prefix(&added, room)?, added.len().min(room)),
         (None, None) => return Ok(0),

@@ -74,6 +74,8 @@ pub struct Build {
     /// The frames that show the anchor, and all that see a landmark. Known after the last step.
     frames_of_anchor: usize,
     frames_used: usize,
+    /// The size of the extended map. The last step finds it if an ALIKED part may follow.
+    landmarks_joined: Option<usize>,
 }
 
 impl Build {
@@ -119,6 +121,7 @@ impl Build {
             chosen: Vec::new(),
             frames_of_anchor: 0,
             frames_used: 0,
+            landmarks_joined: None,
         })
     }
 
@@ -198,7 +201,7 @@ impl Build {
 
     /// How many ALIKED landmarks fit beside these and the stored ones.
     pub fn aliked_room(&self, built: &Triangulated) -> usize {
-        let landmarks = built.map.len() + self.stored.as_ref().map_or(0, |it| it.first.len());
+        let landmarks = self.landmarks_joined.unwrap_or(built.map.len());
         MapParts::aliked_max(built.map.feature_kind(), landmarks.min(self.room_beside_aliked()))
     }
 
@@ -235,6 +238,13 @@ impl Build {
             let frames = self.kept.iter_mut().flatten().zip(is_surroundings);
             frames.filter(|it| it.1).for_each(|(frame, _)| frame.pixels.clear());
         }
+        if let Some(MapParts { first, .. }) = &self.stored
+            && self.kept.is_some()
+            && first.feature_kind() == built.map.feature_kind()
+        {
+            let (joined, _) = extend_map(first, &built.map, &built.poses, self.room)?;
+            self.landmarks_joined = Some(joined.len());
+        }
         Ok(built)
     }
 
@@ -259,6 +269,7 @@ impl Build {
         &mut self,
         map: LandmarkMap,
         aliked: Option<LandmarkMap>,
+        poses: &[Isometry3<f64>],
     ) -> Result<(MapParts, usize, usize), FeatureError> {
         let (kind, gravity) = (map.feature_kind(), self.gravity);
         let has_aliked =
@@ -267,19 +278,24 @@ impl Build {
         let ((first, added), stored_aliked) = match self.stored.clone() {
             Some(stored) if stored.first.feature_kind() != kind => {
                 let mut parts = MapParts { gravity, ..stored };
-                let added = add_to_part(&mut parts, Some(map), &mut self.warnings)?;
+                let added = add_to_part(&mut parts, Some(map), poses, &mut self.warnings)?;
                 let landmarks = parts.aliked.as_ref().map_or(0, LandmarkMap::len);
                 return Ok((parts, landmarks, added));
             }
             Some(stored) => (
-                extend_map(&stored.first, &map, room.max(stored.first.len()).min(self.room))?,
+                extend_map(
+                    &stored.first,
+                    &map,
+                    poses,
+                    room.max(stored.first.len()).min(self.room),
+                )?,
                 stored.aliked,
             ),
             None => ((prefix(&map, room)?, map.len().min(room)), None),
         };
         let landmarks = first.len();
         let mut parts = MapParts { first, aliked: stored_aliked, gravity };
-        add_to_part(&mut parts, aliked, &mut self.warnings)?;
+        add_to_part(&mut parts, aliked, poses, &mut self.warnings)?;
         Ok((parts, landmarks, added))
     }
 
@@ -292,8 +308,8 @@ impl Build {
         built: Triangulated,
         aliked: Option<LandmarkMap>,
     ) -> Result<v1::BuildMapResponse, Failure> {
-        let Triangulated { map, summary, arc, .. } = built;
-        let (parts, landmarks, added) = self.join(map, aliked).map_err(refusal)?;
+        let Triangulated { map, summary, arc, poses } = built;
+        let (parts, landmarks, added) = self.join(map, aliked, &poses).map_err(refusal)?;
         if VIEWING_DISTANCE_M_MAX < summary.viewing_distance_m {
             self.warnings.push(format!(
                 "the place is {:.0} m from the camera: if it is not, the poses are not in meters",

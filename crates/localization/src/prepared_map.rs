@@ -61,6 +61,18 @@ impl PreparedMap {
         &self.index
     }
 
+    /// How unlike a landmark's descriptor is to one in `other`: 0 for equal ones, about 1 for the least
+    /// similar views of one point, and infinite for descriptors of different kinds.
+    ///
+    /// # Panics
+    /// If either landmark does not exist.
+    pub fn unlikeness(&self, landmark: usize, other: &Self, other_landmark: usize) -> f32 {
+        if self.feature_kind() != other.feature_kind() {
+            return f32::INFINITY;
+        }
+        self.index.targets().unlikeness(landmark, other.index.targets(), other_landmark)
+    }
+
     /// The memory that it holds.
     pub fn size_bytes(&self) -> usize {
         size_of::<Self>()

@@ -1,6 +1,7 @@
 //! From rendered frames to a map, and from further frames to trusted poses.
 
 mod mistakes;
+mod second_visit;
 
 use anchorhold_localization::{
     Features, LandmarkMap, LocalizeConfig, PreparedMap, Query, Trust, localize,
@@ -32,10 +33,14 @@ fn triangulated(views: Vec<View>) -> Result<Triangulated, MapError> {
 }
 
 /// The map of a short arc around a point of the wall.
-fn visit(wall: &Wall, x_m: f64, angles_deg: &[f64]) -> LandmarkMap {
+fn visit(wall: &Wall, x_m: f64, angles_deg: &[f64]) -> Triangulated {
     let poses =
         angles_deg.iter().map(|&angle| Translation3::new(x_m, 0.0, 0.0) * orbit(angle, 2.0));
-    build(poses.map(|pose| view(pose, &features(wall, &pose))).collect()).unwrap()
+    triangulated(poses.map(|pose| view(pose, &features(wall, &pose))).collect()).unwrap()
+}
+
+fn extended(map: LandmarkMap, visit: &Triangulated) -> LandmarkMap {
+    extend_map(&map, &visit.map, &visit.poses, 7_000).unwrap().0
 }
 
 /// Whether the pose that is found is right, and its trust.
@@ -57,7 +62,7 @@ fn on_wallpaper_no_wrong_pose_is_trusted_and_most_right_ones_are() {
     let mut counts = [[0; 2]; 2];
     for (seed, tile) in (1_000..).zip(tiles.iter().cycle().take(if is_long { 24 } else { 2 })) {
         let (wall, mut random) = (Wall::wallpaper(seed, *tile), Random(seed));
-        let map = PreparedMap::new(visit(&wall, 0.0, &[-10.0, -6.0, -2.0, 2.0, 6.0, 10.0]));
+        let map = PreparedMap::new(visit(&wall, 0.0, &[-10.0, -6.0, -2.0, 2.0, 6.0, 10.0]).map);
         for angle_deg in (-55..=55).step_by(10) {
             let aim = Isometry3::rotation(Vector3::from_fn(|_, _| random.between(-0.08, 0.08)));
             let pose = orbit(angle_deg.into(), random.between(1.6, 2.4)) * aim;
@@ -74,10 +79,9 @@ fn on_wallpaper_no_wrong_pose_is_trusted_and_most_right_ones_are() {
 #[test]
 fn a_map_that_has_grown_beyond_one_view_is_trusted() {
     let wall = Wall::new(1);
-    let visits = [-2.5, 0.0, 2.5].map(|x_m| visit(&wall, x_m, &[-6.0, 0.0, 6.0]));
-    let grown = visits.into_iter().reduce(|map, added| extend_map(&map, &added, 7_000).unwrap().0);
-    let (is_right, trust) =
-        resolve(&wall, &PreparedMap::new(grown.unwrap()), orbit(10.0, 1.7)).unwrap();
+    let [first, later @ ..] = [-2.5, 0.0, 2.5].map(|x_m| visit(&wall, x_m, &[-6.0, 0.0, 6.0]));
+    let grown = later.iter().fold(first.map, extended);
+    let (is_right, trust) = resolve(&wall, &PreparedMap::new(grown), orbit(10.0, 1.7)).unwrap();
     assert!(is_right && trust.trusted && trust.map_share_in_view < 0.4, "{trust:?}");
 }
 

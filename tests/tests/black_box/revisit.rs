@@ -1,6 +1,7 @@
 //! Hosts anchors from a few real photos, and resolves them in other light and from other sides.
 
 pub(crate) mod aliked;
+mod extended;
 mod lounge;
 mod plays;
 

@@ -209,8 +209,21 @@ async fn an_old_map_gains_the_part_and_a_full_one_keeps_all_its_sift_landmarks()
     assert!(grown.summary.as_ref().unwrap().descriptor_kinds().eq([RootSift, AlikedT16]));
     assert_eq!(road.resolve(&with, &id, road.night()).await, Some(AlikedT16));
 
-    let full = extend(&with, &id, road.request()).await;
-    assert_eq!(full.feature_map, extend(&without, &twin, road.request()).await.feature_map);
+    // The same frames take no further room in either part.
+    let again = extend(&with, &id, road.request()).await;
+    assert_eq!(again.feature_map, grown.feature_map);
+
+    // Two copies of the wall beside it fill the map.
+    let beside = |x_m: f64| {
+        let tracking_from_anchor = Some(transform_to_wire(&[x_m, 0.0, 0.0].into()));
+        v1::BuildMapRequest { tracking_from_anchor, ..road.request() }
+    };
+    let wider = extend(&with, &id, beside(5.0)).await;
+    assert_eq!(parts(&wider).first, parts(&extend(&without, &twin, beside(5.0)).await).first);
+    let again = extend(&with, &id, road.request()).await.summary.unwrap();
+    assert_eq!((again.landmarks_added, again.warnings), (0, Vec::new()));
+    let full = extend(&with, &id, beside(-5.0)).await;
+    assert_eq!(full.feature_map, extend(&without, &twin, beside(-5.0)).await.feature_map);
     let warnings = full.summary.unwrap().warnings;
     assert!(warnings.len() == 1 && warnings[0].starts_with("the map is full"), "{warnings:?}");
 

@@ -1,0 +1,41 @@
+//! Extends the map of a rendered wall with further passes.
+
+use super::*;
+
+fn inliers(wall: &Wall, map: &LandmarkMap, angle_deg: f64) -> usize {
+    let query = Query::new(features(wall, &orbit(angle_deg, 2.2)), camera(320, 240), 0.0, None);
+    let (map, config) = (PreparedMap::new(map.clone()), LocalizeConfig::default());
+    localize(&query.unwrap(), &map, None, &config, 0).map_or(0, |found| found.inliers.len())
+}
+
+#[test]
+fn five_passes_in_the_same_light_add_little_and_cost_no_inliers() {
+    let wall = Wall::new(1);
+    let first = visit(&wall, 0.0, &[-8.0, 0.0, 8.0]).map;
+    let passes = [-5.0, -2.0, 1.0, 3.0, 6.0].map(|by: f64| {
+        // The resolved pose is up to 3 cm off.
+        let error = Translation3::new(0.005 * by, 0.0, 0.0);
+        let poses = [-8.0, 0.0, 8.0].map(|angle| orbit(angle + by, 2.0 + 0.03 * by));
+        triangulated(poses.map(|pose| view(error * pose, &features(&wall, &pose))).into()).unwrap()
+    });
+    let grown = passes.iter().fold(first.clone(), extended);
+    println!("{} landmarks have become {}", first.len(), grown.len());
+    assert!(2 * grown.len() < 3 * first.len());
+    for angle_deg in [-35.0, 4.0, 30.0] {
+        let [before, after] = [&first, &grown].map(|map| inliers(&wall, map, angle_deg));
+        assert!(0 < before && 19 * before <= 20 * after, "{angle_deg}°: {before}, {after}");
+    }
+}
+
+#[test]
+fn another_side_and_another_look_of_the_wall_are_added() {
+    let (wall, repainted) = (Wall::new(1), Wall::new(2));
+    let first = visit(&wall, 0.0, &[-8.0, 0.0, 8.0]).map;
+    for (later, angle_deg) in [(&wall, 50.0), (&repainted, 0.0)] {
+        let pass = visit(later, 0.0, &[-8.0, 0.0, 8.0].map(|by| angle_deg + by));
+        let grown = extended(first.clone(), &pass);
+        assert!(19 * pass.map.len() <= 20 * (grown.len() - first.len()));
+        let [before, after] = [&first, &grown].map(|map| inliers(later, map, angle_deg + 10.0));
+        assert!(2 * before.max(25) < after, "{angle_deg}°: {before}, {after}");
+    }
+}
