@@ -35,12 +35,13 @@ const WITH_HOOKS: &str = "target/chaos/anchorhold";
 const SOAK_MINUTES: &str = "150";
 
 /// What names the real captures and the weights. Without them tests would pass that measured nothing.
-const INPUTS: [&str; 6] = [
+const INPUTS: [&str; 7] = [
     "ANCHORHOLD_SCENES",
     "ANCHORHOLD_ARKIT_FLOOR",
     "ANCHORHOLD_REVISIT",
     "ANCHORHOLD_WALK",
     "ANCHORHOLD_BUILDING",
+    "ANCHORHOLD_FLOORS",
     "ANCHORHOLD_TEST_WEIGHTS",
 ];
 

@@ -6,6 +6,7 @@
 
 import { type Anchor, Capture, type Client, type Device, type Frame, link, type Link, type Mirror, type Resolved, type Resolver, type Vector3, type XrPose } from "anchorhold";
 import { messageOf, reasonOf } from "./errors.js";
+import { floorTag, isOnFloor, likeliestFloor } from "./floors.js";
 import { newAlias, type NewAnchor, Outbox, type Unsent } from "./outbox.js";
 import { distance, type View } from "./view.js";
 
@@ -84,6 +85,8 @@ export class Board {
   /** Set while the user walks around a new place. */
   scan: { at: Vector3; capture: Capture } | undefined;
   deletesInFlight = 0;
+  /** The tag of the floor that the user has given. New places get only this, never a guess. */
+  private givenFloor: string | undefined;
   /** By alias: where the user has put places and notes in this reference space. It stands in until the camera finds their place. */
   private readonly placedAt = new Map<string, Vector3>();
   /** Keeps the surroundings from before the user adds a place. Nothing of it is sent until then. */
@@ -92,6 +95,8 @@ export class Board {
   private readonly stalePoses = new Map<string, XrPose>();
   /** How often tracking may have jumped. */
   private jumps = 0;
+  /** The frames that the resolver works on, each with `jumps` as of its time. */
+  private readonly framesInFlight = new Map<Frame, number>();
   /** Set while tracking is lost. */
   private loss: { followsDoubt: boolean } | undefined;
   private lastView: { pose: XrPose | undefined; timeMs: number } = { pose: undefined, timeMs: 0 };
@@ -127,16 +132,24 @@ export class Board {
     return this.device && !this.hasBeenLive ? this.device.anchors : this.earlierAnchors ?? this.mirror.anchors;
   }
 
-  /** The places that the camera has found, and that still exist. */
+  /** The places that the camera has found on this floor, and that still exist. */
   get found(): Resolved[] {
-    return this.resolver.anchors.filter(({ anchor }) => this.anchors.has(anchor.id));
+    return this.resolver.anchors.filter(({ anchor }) => this.anchors.has(anchor.id) && !this.isOnAnotherFloor(anchor));
+  }
+
+  /** Whether there is a place to look for. */
+  get hasPlaces(): boolean {
+    return [...this.anchors.values()].some((anchor) => isPlace(anchor) && isOnFloor(anchor, this.givenFloor));
   }
 
   /** The places that can take a note, with their poses. */
   get places(): { anchor: Item["anchor"]; pose: XrPose }[] {
     if (this.nextCapture.suspectsJump) return [];
+    // The resolver may already hold the result of a frame from before a jump. It is reset when that frame ends.
+    const isInDoubt = [...this.framesInFlight.values()].some((jumps) => jumps !== this.jumps);
     return this.items.flatMap((item) => {
-      const pose = item.isPlace && !item.unsent?.problem && this.currentPoseOf(item);
+      if (isInDoubt && !this.placedAt.has(item.anchor.alias)) return [];
+      const pose = item.isPlace && !item.unsent?.problem && !this.isOnAnotherFloor(item.anchor) && this.currentPoseOf(item);
       return pose ? { anchor: item.anchor, pose } : [];
     });
   }
@@ -148,7 +161,7 @@ export class Board {
 
   /** Where to draw a place or a note. The resolver learns later than the mirror that a place is gone. */
   poseOf(item: Item): XrPose | undefined {
-    return item.isOrphan ? undefined : this.currentPoseOf(item) ?? this.stalePoses.get(keyOf(item));
+    return item.isOrphan || this.isOnAnotherFloor(item.anchor) ? undefined : this.currentPoseOf(item) ?? this.stalePoses.get(keyOf(item));
   }
 
   /** Takes a new fix. The search starts anew if the fix leaves its area, or is far better. */
@@ -214,6 +227,13 @@ export class Board {
     this.resolver.reset();
   }
 
+  /** Call it after stairs or a lift, also without a name: the old floor's results and frames would stay. */
+  changeFloor(name: string): void {
+    this.givenFloor = floorTag(name);
+    this.scan = undefined;
+    this.reset();
+  }
+
   /** The backend gives no more tokens. */
   refuse(error: Error): void {
     this.refusal = error;
@@ -245,7 +265,8 @@ export class Board {
     if (!this.scan) return;
     const [{ at, capture }, { accuracyM, ...geo }] = [this.scan, this.here];
     this.endScan();
-    this.create(at, { pose: { geo }, accuracy: { horizontalM: accuracyM } }, { frames: capture.frames, at: upright(at) });
+    const tags = this.givenFloor ? [TAG, this.givenFloor] : [TAG];
+    this.create(at, { tags, pose: { geo }, accuracy: { horizontalM: accuracyM } }, { frames: capture.frames, at: upright(at) });
   }
 
   /** Links a point to the nearest place, if there is one. That needs no right, so the place may be another user's. */
@@ -283,15 +304,23 @@ export class Board {
   }
 
   private resolve(frame: Frame): void {
-    const { jumps } = this;
+    this.framesInFlight.set(frame, this.jumps);
     this.resolver.add(frame).then(() => {
-      if (jumps !== this.jumps) this.findAgain();
       if (this.hasFailed) this.listener.onMessage("");
       this.hasFailed = false;
     }, (error: unknown) => {
       this.hasFailed = this.mirror.live;
       if (this.hasFailed) this.listener.onMessage(messageOf(error));
+    }).finally(() => {
+      if (this.framesInFlight.get(frame) !== this.jumps) this.findAgain();
+      this.framesInFlight.delete(frame);
     });
+  }
+
+  /** A note is on the floor of its place. */
+  private isOnAnotherFloor({ id, links }: Item["anchor"]): boolean {
+    const place = this.anchors.get(links[0]?.anchorId ?? id);
+    return !!place && !isOnFloor(place, this.givenFloor ?? likeliestFloor(this.resolver.anchors));
   }
 
   private currentPoseOf({ anchor }: Item): XrPose | undefined {
@@ -303,7 +332,8 @@ export class Board {
   private keepStalePoses(): void {
     for (const item of this.items) {
       const pose = this.currentPoseOf(item);
-      if (pose) this.stalePoses.set(keyOf(item), pose);
+      if (this.isOnAnotherFloor(item.anchor)) this.forgetPose(item);
+      else if (pose) this.stalePoses.set(keyOf(item), pose);
     }
   }
 

@@ -1,7 +1,7 @@
 // What lies over the camera's picture: the notes where they belong, a hint, and the controls.
 
 import type { CaptureHint, Client, Device, ResolverHint, Vector3 } from "anchorhold";
-import { Board, fixWarning, isPlace, type Item, type NoteSpot, type Position } from "./board.js";
+import { Board, fixWarning, type Item, type NoteSpot, type Position } from "./board.js";
 import { byId, el, inputById, setText } from "./dom.js";
 import { moveTo, stackCards } from "./pins.js";
 import type { CameraListener, View } from "./view.js";
@@ -50,6 +50,17 @@ export class Overlay implements CameraListener {
       else setText("message", "The place is gone. Your text is kept for the next note.");
       this.draft(undefined);
     };
+    const takeFloor = (): void => {
+      const name = inputById("floor").value.trim();
+      board.changeFloor(name);
+      setText("given-floor", name ? `Floor ${name}` : "Floor?");
+      this.draft(undefined);
+    };
+    byId("change-floor").onsubmit = (event) => {
+      event.preventDefault();
+      takeFloor();
+    };
+    takeFloor();
     board.list();
     this.onView(undefined, 0);
   }
@@ -74,7 +85,7 @@ export class Overlay implements CameraListener {
     const progress = board.scan?.capture.progress ?? 0;
     byId("progress").setAttribute("value", String(progress));
     byId("search-progress").setAttribute("value", String(board.resolver.progress));
-    byId("search").hidden = !view || !!board.scan || board.found.length > 0 || ![...board.anchors.values()].some(isPlace);
+    byId("search").hidden = !view || !!board.scan || board.found.length > 0 || !board.hasPlaces;
     byId("scan").hidden = !board.scan;
     byId("actions").hidden = !!board.scan || !!this.draftAt;
     byId("save-place").toggleAttribute("disabled", progress < PROGRESS_MIN);
@@ -98,7 +109,7 @@ export class Overlay implements CameraListener {
   }
 
   private hint(view: View | undefined): string {
-    const { scan, outbox, mirror, deletesInFlight, found, anchors, resolver } = this.board;
+    const { scan, outbox, mirror, deletesInFlight, found, hasPlaces, resolver } = this.board;
     if (scan && !view) return LOST_HINT;
     if (scan?.capture.hint === "move_sideways" && scan.capture.progress >= PROGRESS_MIN) return "Walk further, or save now.";
     if (scan) return SCAN_HINTS[scan.capture.hint];
@@ -111,7 +122,7 @@ export class Overlay implements CameraListener {
     if (isSavingPlace) return mirror.live ? "Saving the place…" : "Saving the place when the network is back.";
     if (!view) return LOST_HINT;
     if (found.length > 0) return this.draftAt ? "The note goes to the marked spot." : "Aim at where a note should go.";
-    if (![...anchors.values()].some(isPlace)) return "Aim at a surface with a pattern, and add a place.";
+    if (!hasPlaces) return "Aim at a surface with a pattern, and add a place.";
     // Until something is recognized, a warning may tell why.
     const [warning] = resolver.hint === "look_around" ? [...resolver.warnings.values()] : [];
     return warning ?? SEARCH_HINTS[resolver.hint];

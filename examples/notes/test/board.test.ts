@@ -1,12 +1,13 @@
-// A place that was added offline, when tracking is interrupted. The images are blank, so they refute no jump.
+// The board without a cluster, first with a place that was added offline. The images are blank, so they refute no jump.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setImmediate } from "node:timers/promises";
-import type { Client } from "anchorhold";
+import type { Anchor, Client, Resolved, XrPose } from "anchorhold";
 import { Board } from "../src/board.js";
 
 const AT = { x: 0, y: 0, z: -2 };
+const POSE = { position: AT, orientation: { x: 0, y: 0, z: 0, w: 1 } };
 const ignore = (): undefined => undefined;
 const offline = {
   resolver: () => ({ anchors: [], poseOf: ignore, refresh: ignore }),
@@ -47,4 +48,63 @@ void test("its pose is forgotten when it is deleted", async () => {
   assert.deepEqual(board.poseOf(place)?.position, AT);
   board.remove(place);
   assert.equal(board.poseOf(place), undefined);
+});
+
+const placeOn = (id: string, ...tags: string[]): Anchor => ({ id, tags, links: [], featureMap: {} }) as unknown as Anchor;
+
+/** A board whose resolver has found what the test puts into `resolver.anchors`, and ends a frame when the test calls one of `answers`. */
+function onlineBoard(...anchors: Anchor[]): { board: Board; resolver: { anchors: Resolved[] }; answers: (() => void)[] } {
+  const answers: (() => void)[] = [];
+  const resolver = {
+    anchors: [] as Resolved[],
+    poseOf: ({ id, links }: Anchor): XrPose | undefined => resolver.anchors.find(({ anchor }) => anchor.id === (links[0]?.anchorId ?? id))?.pose,
+    wants: (): boolean => answers.length === 0,
+    add: (): Promise<void> => new Promise((resolve) => answers.push(resolve)),
+    refresh: ignore,
+    reset: (): void => void (resolver.anchors = []),
+  };
+  let onChange: () => void = ignore;
+  const mirror = (_: unknown, listener: () => void): object => {
+    onChange = listener;
+    return { anchors: new Map(anchors.map((it) => [it.id, it])), live: true };
+  };
+  const client = { resolver: () => resolver, mirror } as unknown as Client;
+  const board = new Board(client, undefined, "alice", { latitudeDeg: 0, longitudeDeg: 0, accuracyM: 5 }, { onChange: ignore, onMessage: ignore });
+  onChange();
+  return { board, resolver, answers };
+}
+
+function jump(board: Board): void {
+  const lens = { width: 8, height: 6, fx: 4, fy: 4, cx: 4, cy: 3 };
+  for (const x of [0, 1]) {
+    const pose = { ...POSE, position: { x, y: 0, z: 0 } };
+    board.see({ pose, lens, aim: AT, read: () => ({ pose, camera: lens, pixels: new Uint8Array(48) }) }, 400 * x);
+  }
+}
+
+void test("no note is offered while a frame from before a jump is in flight, whose end starts a new search", async () => {
+  const anchor = placeOn("a");
+  const { board, resolver, answers } = onlineBoard(anchor);
+  jump(board);
+  resolver.anchors = [{ anchor, pose: POSE, inliers: 50 }];
+  assert.equal(board.places.length, 0);
+  answers[0]?.();
+  await setImmediate();
+  assert.equal(resolver.anchors.length, 0);
+  resolver.anchors = [{ anchor, pose: POSE, inliers: 50 }];
+  assert.equal(board.places.length, 1);
+});
+
+void test("a place without a floor is drawn and decides nothing, and other floors stay hidden through a jump", () => {
+  const places = [placeOn("first", "floor:1"), placeOn("second", "floor:2"), placeOn("any")];
+  const notes = places.map(({ id }) => ({ id: `note of ${id}`, tags: [], links: [{ anchorId: id }] }) as unknown as Anchor);
+  const { board, resolver } = onlineBoard(...places, ...notes);
+  const drawn = (): string => board.items.filter((it) => board.poseOf(it)).map((it) => it.anchor.id).join();
+  resolver.anchors = places.map((anchor, index) => ({ anchor, pose: POSE, inliers: 30 + index }));
+  assert.equal(drawn(), "second,any,note of second,note of any");
+  assert.deepEqual(board.places.map((it) => it.anchor.id), ["second", "any"]);
+  jump(board);
+  assert.deepEqual([resolver.anchors, drawn()], [[], "second,any,note of second,note of any"]);
+  board.changeFloor("");
+  assert.equal(drawn(), "");
 });

@@ -35,8 +35,7 @@ async function screenshot(page: Page, name: string): Promise<void> {
 }
 
 async function leaveNote(page: Page, text: string, isPrivate: boolean): Promise<void> {
-  // The app may take a leap of the phone for a jump, and search again just as the enabled button is pressed. That press opens nothing.
-  for (let presses = 0; presses < 3 && await page.getByLabel("Your note").isHidden(); presses++) await press(page, "Leave a note");
+  await press(page, "Leave a note");
   await page.getByLabel("Your note").fill(text);
   await page.getByLabel("Only for me").setChecked(isPrivate);
   await screenshot(page, "draft");

@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { after, afterEach, test, type TestContext } from "node:test";
-import type { Anchor, Frame } from "anchorhold";
+import { type Anchor, type Frame, link } from "anchorhold";
 import { shows } from "../../../console/test/demo.js";
 import { wholeObservation } from "../../../sdk/typescript/src/session.js";
 import type { Xyz } from "../src/room.js";
@@ -134,6 +134,40 @@ void test("a note is right after a shift before its tap, and another while it is
     await page.locator("#list", { hasText: `${anchors}alice` }).waitFor({ state: "attached" });
     const { xM, yM, zM } = (await anchorsOf(app)).find((it) => it.properties.text === anchors)?.links[0] ?? assert.fail("no link");
     assert.ok(Math.hypot(xM + 0.2 * Math.cos(0.4), yM - 0.3, zM - 0.2 * Math.sin(0.4)) < 0.03, anchors);
+  }
+});
+
+async function changeFloor(name: string): Promise<void> {
+  await page.locator("summary").click();
+  await page.getByLabel("Your floor").fill(name);
+  await press(page, "Change floor");
+  await page.locator("summary").click();
+}
+
+/** Hosts a place with a note in a like room, in which only the upper part of each view is the same. */
+async function hostUpstairs(): Promise<Anchor> {
+  const stops = [-0.5, -0.2, 0.1, 0.4, 0.7].map((x): Stop => [[x, 1.5, 2.4], SPOT]);
+  const frames = await page.evaluate((all) => all.map((it) => takePhoto(it).gpu), stops);
+  for (const { pixels } of frames) pixels.fill(128, 0.55 * pixels.length);
+  const pose = { geo: { latitudeDeg: GPS.latitude, longitudeDeg: GPS.longitude } };
+  const at = { position: { x: SPOT[0], y: SPOT[1], z: SPOT[2] }, orientation: { x: 0, y: 0, z: 0, w: 1 } };
+  const { anchor } = await app.client.host(frames, at, { pose, tags: ["notes", "floor:2"], creator: "bob" });
+  return app.client.createAnchor({ pose, tags: ["notes"], properties: { text: "Upstairs" }, links: [link(anchor, at, at)] });
+}
+
+void test("a place gets the user's floor, and only the given or the likeliest floor is drawn", async () => {
+  await start("none");
+  await changeFloor(" B1 ");
+  assert.deepEqual((await host(scan("walker").slice(15, 55)))?.tags, ["floor:b1", "notes"]);
+  await hostUpstairs();
+  await shows(page, "summary", "2 places · 1 noteFloor B1");
+  await page.evaluate((stop) => phone.look(...stop), FRONT);
+  // The first case shows that the other floor's map fits this room too.
+  for (const [floor, pins] of [["2", ["Place by bob", "Upstairs"]], ["b1", ["Place by alice"]], ["3", []], ["", ["Place by alice"]]] as const) {
+    await changeFloor(floor);
+    await page.evaluate((stop) => phone.look(...stop), FRONT);
+    await shows(page, "#hint", pins.length > 0 ? "Aim at where a note should go" : "add a place");
+    assert.deepEqual((await page.locator(".pin:visible").allTextContents()).sort(), pins, floor);
   }
 });
 
