@@ -28,7 +28,7 @@ pub(crate) fn is_copy(operator: &Operator) -> bool {
 }
 
 /// The shards whose copy to the pair must be cancelled, because it holds up a repair, a drain or an overdue
-/// split at home. On a narrow link it may take hours. It is planned again afterwards.
+/// split at home. On a narrow link it may take hours. A learner that is a member already goes on catching up.
 pub fn preempted(view: &ClusterView, config: &PlacementConfig, now: Timestamp) -> Vec<ShardId> {
     let survey = LazyCell::new(|| Survey::new(view, config, now));
     let holds_up = |shard_id: &ShardId| {
@@ -38,8 +38,10 @@ pub fn preempted(view: &ClusterView, config: &PlacementConfig, now: Timestamp) -
             || next == Reason::SplitSize && shard.is_split_overdue();
         Some(is_urgent && shard.learner_need() != Some(next))
     };
-    let copies = view.in_flight().filter(|it| is_copy(it)).map(|it| it.shard_id);
-    copies.filter(|shard_id| holds_up(shard_id) == Some(true)).collect()
+    // A live learner stays until its replacement has caught up, which only that operator waits for.
+    let is_missing = |reason| matches!(reason, Reason::MissingLearner | Reason::DeadReplica(_));
+    let copies = view.in_flight().filter(|it| is_copy(it) && is_missing(it.reason));
+    copies.map(|it| it.shard_id).filter(|shard_id| holds_up(shard_id) == Some(true)).collect()
 }
 
 impl Shard<'_> {

@@ -31,7 +31,7 @@ impl<'a> Regions<'a> {
 ///
 /// Each voter goes to the zone that has the fewest of them so far, there to a steady node, to the one
 /// with the fewest replicas, and the lowest id. The leader is a steady one: at home, and in the zone,
-/// then on the node, that leads fewest. Voters that span regions are an odd number, and no region has a
+/// then on the node, that leads fewest. Voters that span three regions are an odd number, and no region has a
 /// majority of five.
 ///
 /// There are fewer voters than configured if there are too few nodes, and none if there is no node:
@@ -60,7 +60,9 @@ fn place(nodes: &[NodeView], regions: Regions<'_>, config: &PlacementConfig) -> 
         let Some((best, _)) = best else { break };
         chosen.push(free.swap_remove(best));
     }
-    if is_spanned && chosen.len().is_multiple_of(2) {
+    // In two regions, an odd number would let one of them commit alone.
+    let regions_used = BTreeSet::from_iter(chosen.iter().map(|node| &node.region)).len();
+    if is_spanned && 2 < regions_used && chosen.len().is_multiple_of(2) {
         chosen.pop();
     }
     let mut leads_in_zone = BTreeMap::<_, u64>::new();
@@ -219,6 +221,11 @@ mod tests {
         // Four voters would not survive the loss of the region that has two.
         check_spanned(&format!("{others}\nn4 north/a\nn5 north/b full"), &[4, 1, 3]);
         check_spanned(&format!("{others}\nn4 north/a full\nn5 north/b full"), &[1, 2, 3]);
+        check_spanned(
+            "n1 south/a\nn2 south/b\nn3 east/a full\nn4 north/a\nn5 north/b",
+            &[4, 1, 2, 5],
+        );
+        check_spanned("n1 south/a\nn3 east/a", &[1, 3]);
     }
 
     proptest! {

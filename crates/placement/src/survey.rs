@@ -398,7 +398,9 @@ impl<'a> Survey<'a> {
 
     /// Whether limits of the cluster and of the nodes allow an operator.
     pub(crate) fn check_limits(&self, op: &Operator, entry: &ShardEntry) -> Result<(), WhyNot> {
-        if self.config.operators_max <= self.operators {
+        // Copies to the pair may take hours, so they leave a part of each limit to the repairs at home.
+        let limit = |max: usize| if is_copy(op) { max - max.saturating_add(2) / 4 } else { max };
+        if limit(self.config.operators_max) <= self.operators {
             return Err(WhyNot::LimitReached(Limit::Operators));
         }
         if op.reason == Reason::Merge && self.config.merges_max <= self.merges {
@@ -411,13 +413,10 @@ impl<'a> Survey<'a> {
             return Err(WhyNot::LimitReached(Limit::Switchovers));
         }
         // Where nothing is missing, who reads and writes meanwhile matters more than an early end.
-        let mut incoming_max = self.config.incoming_max;
+        let mut incoming_max = limit(self.config.incoming_max);
         if matches!(op.reason, Reason::Diversity(_)) {
             incoming_max = incoming_max.min(self.config.spread_incoming_max);
         }
-        // Copies to the pair may take hours, so they leave one transfer to the repairs at home.
-        let outgoing_max = self.config.outgoing_max;
-        let outgoing_max = outgoing_max - usize::from(1 < outgoing_max && is_copy(op));
         for (node_id, work) in influence(op, &entry.status) {
             let Some(slot) = self.view.slot(node_id) else { continue };
             let tally = self.sites[slot as usize].tally;
@@ -425,7 +424,7 @@ impl<'a> Survey<'a> {
             if over(work.incoming, tally.incoming, incoming_max) {
                 return Err(WhyNot::LimitReached(Limit::Incoming));
             }
-            if over(work.outgoing, tally.outgoing, outgoing_max) {
+            if over(work.outgoing, tally.outgoing, limit(self.config.outgoing_max)) {
                 return Err(WhyNot::LimitReached(Limit::Outgoing));
             }
             // To leave a dead or draining node matters more than an even pace; a slow one still works.

@@ -235,10 +235,29 @@ fn a_copy_to_the_pair_gives_way_to_what_can_be_done_at_home() {
 }
 
 #[test]
-fn copies_to_the_pair_leave_a_leader_one_transfer_for_repairs() {
+fn the_replacement_of_a_live_learner_is_not_cancelled() {
     let (config, now) = (unbalanced(), Timestamp(1_000_000_000));
-    let shards: String = (1..9).map(|shard| format!("s{shard} c2 n1* n2 n3 size=50\n")).collect();
-    let plan = crate::plan(&view_of(&format!("{TWO_REGIONS}{shards}"), &config), &config, now, 1);
-    let copies = plan.operators.iter().filter(|operator| super::is_copy(operator));
-    assert_eq!(copies.count(), config.outgoing_max - 1);
+    let view =
+        |text: &str| view_of(&format!("{TWO_REGIONS}n7 north/c\nn8 south/a\n{text}"), &config);
+    let crowded = view("s1 c2 n1* n2 n3 l4 l5 l8 size=50");
+    let swap = crate::plan(&crowded, &config, now, 1).operators.remove(0);
+    assert!(super::is_copy(&swap), "{swap}");
+    let mut view = view("n3 down\ns1 c2 n1* n2 n3 l4 l5 l8 l6 size=50");
+    view.start(swap);
+    assert_eq!(crate::preempted(&view, &config, now), []);
+}
+
+#[test]
+fn copies_to_the_pair_leave_a_quarter_of_each_limit_to_repairs() {
+    let shards: String = (1..20).map(|shard| format!("s{shard} c2 n1* n2 n3 size=50\n")).collect();
+    let copies = |operators_max, outgoing_max, incoming_max| {
+        let config = PlacementConfig { operators_max, outgoing_max, incoming_max, ..unbalanced() };
+        let view = view_of(&format!("{TWO_REGIONS}{shards}"), &config);
+        let plan = crate::plan(&view, &config, Timestamp(1_000_000_000), 1);
+        plan.operators.iter().filter(|operator| super::is_copy(operator)).count()
+    };
+    assert_eq!(
+        [copies(8, 99, 99), copies(99, 4, 99), copies(99, 99, 4), copies(1, 1, 1)],
+        [6, 3, 9, 1]
+    );
 }
