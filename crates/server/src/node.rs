@@ -121,7 +121,7 @@ pub struct Node {
     /// The peer port, and what runs in the background.
     upkeep: Mutex<Vec<JoinHandle<()>>>,
     /// Unlocks the directory last.
-    _data_dir: Arc<DataDir>,
+    data_dir: Arc<DataDir>,
 }
 
 /// How long open calls may take to finish when the node stops.
@@ -271,7 +271,7 @@ impl Node {
             stop,
             ports: Mutex::new(ports),
             upkeep: Mutex::new(upkeep),
-            _data_dir: data_dir,
+            data_dir,
         })
     }
 
@@ -314,6 +314,8 @@ impl Node {
             // Ends as aborted.
             let _ = task.await;
         }
+        // If it fails, the last note is a few seconds old.
+        drop(copies::note_run(&self.core, &self.data_dir));
     }
 }
 

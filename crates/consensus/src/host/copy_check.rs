@@ -30,7 +30,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 /// How many of the latest former addresses are looked at.
 const FORMER_MAX: usize = 3;
-/// Before format 8 a caller does not say when it has moved. It is the copy if this node has run for so long.
+/// No run is recorded before format 8. A caller that has moved then is the copy if this node has run for so long.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 /// Where this node's directory has run.
@@ -137,10 +137,10 @@ pub(crate) async fn check_sender(host: &Host, hello: &PeerHello) -> Result<(), S
     } else if !hello.address.is_empty() && hello.address != *own_address {
         // The sender has moved away from here, and a quorum has registered it: see `look_back`.
         let history = &host.inner.history;
-        let is_original = match hello.move_time_ms {
-            0 => history.started + SETTLED_AFTER <= host.parts().seams.clock.monotonic(),
-            time => history.runs.was_running(Timestamp(time)),
-        };
+        let is_settled = history.started + SETTLED_AFTER <= host.parts().seams.clock.monotonic();
+        let move_time = (hello.move_time_ms != 0).then_some(Timestamp(hello.move_time_ms));
+        let is_original =
+            move_time.and_then(|it| history.runs.was_running(it)).unwrap_or(is_settled);
         if is_original && host.original().borrow().is_none() {
             return Err(Box::pin(refusal(host, own.node_id, own_address)).await);
         }

@@ -48,9 +48,11 @@ impl RunHistory {
         self.0.iter().rev().take_while(|run| run.address != from).last().map(|run| run.start_time)
     }
 
-    pub(super) fn was_running(&self, time: Timestamp) -> bool {
-        self.0.last().is_some_and(|run| run.start_time <= time)
-            || self.0.iter().any(|run| (run.start_time..=run.end_time).contains(&time))
+    /// `None` for a time before the history begins.
+    pub(super) fn was_running(&self, time: Timestamp) -> Option<bool> {
+        let was_running = self.0.last()?.start_time <= time
+            || self.0.iter().any(|run| (run.start_time..=run.end_time).contains(&time));
+        (was_running || self.0.first()?.start_time <= time).then_some(was_running)
     }
 }
 
@@ -70,9 +72,16 @@ mod tests {
     #[test]
     fn a_directory_is_a_copy_if_its_original_ran_when_it_first_started_elsewhere() {
         let time = history(&[("a", 0, 10), ("b", 20, 30), ("c", 90, 90)]).move_time("a").unwrap();
-        assert!(history(&[("a", 0, 10)]).was_running(time), "it runs still");
-        assert!(history(&[("a", 0, 25), ("a", 95, 95)]).was_running(time), "it has rebooted since");
-        assert!(!history(&[("a", 0, 15), ("a", 40, 99)]).was_running(time), "an old machine");
+        assert!(history(&[("a", 0, 10)]).was_running(time).unwrap(), "it runs still");
+        assert!(
+            history(&[("a", 0, 25), ("a", 95, 95)]).was_running(time).unwrap(),
+            "it has rebooted since"
+        );
+        assert!(
+            !history(&[("a", 0, 15), ("a", 40, 99)]).was_running(time).unwrap(),
+            "an old machine"
+        );
+        assert_eq!(history(&[("a", 40, 99)]).was_running(time), None, "it was upgraded later");
     }
 
     #[test]
@@ -81,7 +90,10 @@ mod tests {
         runs.extend((100..1_000).map(|time| ("b", time, time)));
         let restarted = history(&runs);
         assert_eq!((restarted.0.len(), restarted.move_time("a")), (RUNS_MAX, Some(Timestamp(20))));
-        assert!(restarted.was_running(Timestamp(100)) && !restarted.was_running(Timestamp(50)));
+        assert!(
+            restarted.was_running(Timestamp(100)).unwrap()
+                && !restarted.was_running(Timestamp(50)).unwrap()
+        );
         assert_eq!(history(&[("a", 0, 0), ("b", 0, 0)].repeat(RUNS_MAX)).0.len(), RUNS_MAX);
     }
 }

@@ -21,7 +21,7 @@ use crate::error::{DataDirError, NodeError};
 /// Own addresses that a directory remembers, at most.
 const HISTORY_MAX: usize = 100;
 /// How often a directory notes that it still runs.
-const RUN_INTERVAL: Duration = Duration::from_secs(30);
+const RUN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Refuses a directory that was refused before, or whose node answers elsewhere. This comes before the
 /// peer port is bound, so whoever answers is another process.
@@ -70,21 +70,22 @@ pub(super) fn begin_run(data_dir: &DataDir, address: &str, now: Timestamp) -> Ru
     runs
 }
 
-/// Stores until when this process has run.
+/// Stores that this process has run until now.
+pub(super) fn note_run(core: &Core, data_dir: &DataDir) -> Result<(), DataDirError> {
+    if !core.host.protocol().has_format(FORMAT_8) {
+        return Ok(());
+    }
+    let mut runs = core.host.runs().clone();
+    runs.extend_to(core.clock.wall());
+    core.offload.blocking(|| data_dir.set_runs(&runs))
+}
+
+/// Does so at an interval, because a crash leaves no note.
 pub(super) async fn record_run(core: Arc<Core>, data_dir: Weak<DataDir>) {
-    let (mut runs, mut is_failing) = (core.host.runs().clone(), false);
-    loop {
-        if let Some(data_dir) =
-            data_dir.upgrade().filter(|_| core.host.protocol().has_format(FORMAT_8))
-        {
-            runs.extend_to(core.clock.wall());
-            let mut stored = Ok(());
-            core.offload.in_place(&mut || stored = data_dir.set_runs(&runs));
-            if let (false, Err(error)) =
-                (std::mem::replace(&mut is_failing, stored.is_err()), stored)
-            {
-                tracing::warn!(%error, "cannot note that this node runs; will retry");
-            }
+    let mut is_failing = false;
+    while let Some(noted) = data_dir.upgrade().map(|data_dir| note_run(&core, &data_dir)) {
+        if let (false, Err(error)) = (std::mem::replace(&mut is_failing, noted.is_err()), noted) {
+            tracing::warn!(%error, "cannot note that this node runs; will retry");
         }
         tokio::time::sleep(RUN_INTERVAL).await;
     }
