@@ -16,7 +16,7 @@ use self::overlap::Overlap;
 /// `poses` are the [`Triangulated::poses`](crate::Triangulated::poses) of `added`. What `stored`
 /// already has is left out, so the count can be 0.
 ///
-/// If not all fit, each map is cut to a prefix and keeps at least half of the room. The two are
+/// If not all fit, each map keeps a prefix of at least half of the room. The two are
 /// interleaved, so that a prefix of the result covers every visit when it is extended again.
 ///
 /// # Errors
@@ -35,15 +35,22 @@ pub fn extend_map(
     let direction = |map: &LandmarkMap, index: usize| {
         map.view_directions().get(index).copied().unwrap_or_default()
     };
-    let mut order = Vec::new();
-    for index in 0..stored_count {
-        order.push((index as f64 / stored_count as f64, stored, index, direction(stored, index)));
+    // The visit's copy of a landmark is left out, so the stored one is among the last to be cut.
+    let is_seen_again = overlap.seen_again();
+    let (mut kept, rest): (Vec<_>, Vec<_>) =
+        (0..stored.len()).partition(|&index| index < landmarks_max / 2 || is_seen_again[index]);
+    kept.extend(rest);
+    kept.truncate(stored_count);
+    kept.sort_unstable();
+    let (mut order, mut is_free) = (Vec::new(), vec![false; stored.len()]);
+    for (rank, &index) in kept.iter().enumerate() {
+        order.push((rank as f64 / stored_count as f64, stored, index, direction(stored, index)));
+        is_free[index] = true;
     }
     // Each stored landmark that stays is counted in place of one new one, so a pose expects as many
     // landmarks as the denser visit has there.
-    let mut is_free = vec![true; stored_count];
     for (rank, &index) in new[..added_count].iter().enumerate() {
-        let take = |other: usize| is_free.get_mut(other).is_some_and(std::mem::take);
+        let take = |other: usize| std::mem::take(&mut is_free[other]);
         let view =
             if overlap.neighbors(index).any(take) { [0; 3] } else { direction(added, index) };
         order.push((rank as f64 / added_count as f64, added, index, view));
@@ -106,6 +113,48 @@ mod tests {
         assert_eq!(sizes(&extend(&front(0, 20), front(1, 30)).0), [50, 30]);
         let (full, _) = extend(&front(0, 100), front(1, 100));
         assert_eq!([sizes(&full), sizes(&extend(&full, front(2, 100)).0)], [[100, 50]; 2]);
+    }
+
+    /// A row of landmarks that the camera sees `step_deg` apart, each with the look of that visit.
+    fn row(step_deg: f32, visits: &[u8]) -> LandmarkMap {
+        let x = |index: usize| 10_000.0 * (step_deg * index as f32).to_radians().tan();
+        let positions = (0..visits.len()).map(|index| [x(index), 0.0, 0.0]).collect();
+        let descriptors = visits.iter().flat_map(|number| [number * 0x55; 32]).collect();
+        LandmarkMap::new(DescriptorKind::Orb, positions, descriptors, Vec::new()).unwrap()
+    }
+
+    #[test]
+    fn a_full_map_keeps_a_landmark_whose_duplicate_is_left_out_unless_the_visit_takes_half() {
+        let ending_alike =
+            |number, landmarks| row(0.0, &[vec![number; landmarks], vec![2]].concat());
+        assert_eq!(counts(&extend(&ending_alike(0, 99), ending_alike(1, 49)).0), [50, 49, 1]);
+        assert_eq!(counts(&extend(&ending_alike(0, 99), ending_alike(1, 50)).0), [50, 50, 0]);
+    }
+
+    #[test]
+    fn a_changed_patch_is_added_whole_and_once_unless_it_is_narrow_or_sparse() {
+        for (step_deg, landmarks, added) in [(0.5, 26, 26), (0.5, 22, 0), (0.7, 19, 0)] {
+            let later = row(step_deg, &[vec![0; 20], vec![1; landmarks], vec![0; 20]].concat());
+            let (grown, count) = extend(&row(step_deg, &[0; 70]), later.clone());
+            assert_eq!([count, extend(&grown, later).1], [added, 0], "{landmarks}");
+        }
+    }
+
+    #[test]
+    fn a_new_landmark_keeps_its_view_direction_only_beyond_15_degrees_from_its_neighbor() {
+        let stored = seen_from([0, 0, 127], &visit(0, 1));
+        let [at_14_deg, at_16_deg] = [[31, 0, 123], [35, 0, 122]];
+        for (direction, kept) in [(at_14_deg, [0; 3]), (at_16_deg, at_16_deg)] {
+            let (both, _) = extend(&stored, seen_from(direction, &visit(1, 1)));
+            assert_eq!(both.view_directions(), [[0, 0, 127], kept]);
+        }
+    }
+
+    #[test]
+    fn a_map_without_view_directions_covers_every_side_from_which_it_looks_alike() {
+        let side = seen_from([90, 0, 90], &row(0.0, &[0, 1]));
+        assert_eq!(extend(&seen_from([0, 0, 127], &visit(0, 2)), side.clone()).1, 2);
+        assert_eq!(extend(&visit(0, 2), side).1, 0);
     }
 
     #[test]

@@ -20,6 +20,10 @@ const AREA_DEG: f32 = 20.0;
 const COVERED_SHARE_MIN: f64 = 1.0 / 3.0;
 /// Landmarks of the visit from which those shares are estimated, at most.
 const SAMPLE_MAX: usize = 2_048;
+/// A patch of this radius has changed if it has this many landmarks of the visit and no duplicate.
+/// Smaller ones occur by chance in a second pass.
+const PATCH_DEG: f32 = 6.0;
+const PATCH_LANDMARKS_MIN: usize = 20;
 /// A stored landmark within this angle marks the same spot as a new one. With 4°, so few landmarks are
 /// expected that like doors of a real corridor are trusted.
 const NEIGHBOR_DEG_MAX: f32 = 1.0;
@@ -32,6 +36,8 @@ pub(super) struct Overlap<'a> {
     visit: &'a LandmarkMap,
     /// For each landmark of the visit, the camera that is closest to its view direction.
     cameras: Vec<Vector3<f32>>,
+    /// For each landmark of the visit, the stored one of which it is a duplicate.
+    originals: Vec<Option<usize>>,
 }
 
 impl<'a> Overlap<'a> {
@@ -47,49 +53,81 @@ impl<'a> Overlap<'a> {
             let scored = centers.map(|at| ((at - point).normalize().dot(&direction), at));
             scored.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default().1
         };
-        Self { stored, visit, cameras: (0..visit.len()).map(camera).collect() }
+        let cameras = (0..visit.len()).map(camera).collect();
+        let overlap = Self { stored, visit, cameras, originals: Vec::new() };
+        Self { originals: overlap.find_originals(), ..overlap }
+    }
+
+    /// Whether the visit has a duplicate of each stored landmark.
+    pub(super) fn seen_again(&self) -> Vec<bool> {
+        let mut is_seen = vec![false; self.stored.len()];
+        for &original in self.originals.iter().flatten() {
+            is_seen[original] = true;
+        }
+        is_seen
     }
 
     /// The visit's landmarks that are no duplicates and lie in no area that the map covers, in order.
     ///
-    /// The others in such an area are mostly keypoints that the detector finds only now and then.
+    /// The others in such an area are mostly keypoints that the detector finds only now and then. But
+    /// a changed patch, such as a new poster, is never covered.
     pub(super) fn new_landmarks(&self) -> Vec<usize> {
-        let (is_duplicate, count) = (self.duplicates(), self.visit.len());
+        let (is_changed, count) = (self.changed(), self.visit.len());
         let is_covered = |landmark: usize| {
             let is_in_area = self.cone(landmark, AREA_DEG);
-            let all = self.visit.positions().iter().zip(&is_duplicate);
+            let all = self.visit.positions().iter().zip(&self.originals);
             let (mut landmarks, mut duplicates) = (0, 0);
-            for (position, is_duplicate) in all.step_by(count.div_ceil(SAMPLE_MAX)) {
+            for (position, original) in all.step_by(count.div_ceil(SAMPLE_MAX)) {
                 if is_in_area(position) {
                     landmarks += 1;
-                    duplicates += u32::from(*is_duplicate);
+                    duplicates += u32::from(original.is_some());
                 }
             }
             COVERED_SHARE_MIN * f64::from(landmarks.max(1)) <= f64::from(duplicates)
         };
-        (0..count).filter(|&landmark| !is_duplicate[landmark] && !is_covered(landmark)).collect()
+        self.unmatched().filter(|&landmark| is_changed[landmark] || !is_covered(landmark)).collect()
     }
 
     /// The stored landmarks that were mapped beside one of the visit, and from the same side.
     pub(super) fn neighbors(&self, landmark: usize) -> impl Iterator<Item = usize> {
-        let near = self.stored_within(landmark, NEIGHBOR_DEG_MAX);
+        let near = self.within(self.stored, landmark, NEIGHBOR_DEG_MAX);
         near.filter(move |&other| self.is_same_side(landmark, other) == Some(true))
     }
 
-    /// Whether the map has each landmark of the visit.
-    fn duplicates(&self) -> Vec<bool> {
+    /// The visit's landmarks that are no duplicates.
+    fn unmatched(&self) -> impl Iterator<Item = usize> {
+        (0..self.visit.len()).filter(|&landmark| self.originals[landmark].is_none())
+    }
+
+    /// Whether each landmark of the visit lies in a changed patch.
+    fn changed(&self) -> Vec<bool> {
+        let mut is_changed = vec![false; self.visit.len()];
+        for center in self.unmatched() {
+            let patch = Vec::from_iter(self.within(self.visit, center, PATCH_DEG));
+            if PATCH_LANDMARKS_MIN <= patch.len()
+                && patch.iter().all(|&landmark| self.originals[landmark].is_none())
+            {
+                for landmark in patch {
+                    is_changed[landmark] = true;
+                }
+            }
+        }
+        is_changed
+    }
+
+    fn find_originals(&self) -> Vec<Option<usize>> {
         let [stored, visit] = [self.stored, self.visit].map(|map| PreparedMap::new(map.clone()));
-        let is_duplicate = |landmark: usize| {
+        let original = |landmark: usize| {
             let is_side_mapped = LazyCell::new(|| {
-                let near = self.stored_within(landmark, AROUND_DEG);
+                let near = self.within(self.stored, landmark, AROUND_DEG);
                 near.filter_map(|other| self.is_same_side(landmark, other)).max().unwrap_or(true)
             });
-            self.stored_within(landmark, DUPLICATE_DEG_MAX).any(|other| {
+            self.within(self.stored, landmark, DUPLICATE_DEG_MAX).find(|&other| {
                 visit.unlikeness(landmark, &stored, other) < DUPLICATE_UNLIKENESS_MAX
                     && self.is_same_side(landmark, other).unwrap_or_else(|| *is_side_mapped)
             })
         };
-        (0..visit.len()).map(is_duplicate).collect()
+        (0..visit.len()).map(original).collect()
     }
 
     fn is_same_side(&self, landmark: usize, stored: usize) -> Option<bool> {
@@ -98,9 +136,14 @@ impl<'a> Overlap<'a> {
         Some(SAME_SIDE_DEG_MAX.to_radians().cos() < cosine)
     }
 
-    fn stored_within(&self, landmark: usize, angle_deg: f32) -> impl Iterator<Item = usize> {
+    fn within(
+        &self,
+        map: &LandmarkMap,
+        landmark: usize,
+        angle_deg: f32,
+    ) -> impl Iterator<Item = usize> {
         let is_within = self.cone(landmark, angle_deg);
-        let all = self.stored.positions().iter().enumerate();
+        let all = map.positions().iter().enumerate();
         all.filter_map(move |(index, position)| is_within(position).then_some(index))
     }
 

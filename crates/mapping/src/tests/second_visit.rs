@@ -39,3 +39,23 @@ fn another_side_and_another_look_of_the_wall_are_added() {
         assert!(2 * before.max(25) < after, "{angle_deg}°: {before}, {after}");
     }
 }
+
+#[test]
+fn a_new_poster_on_a_mapped_wall_is_added() {
+    let (wall, poster, lens) = (Wall::new(1), Wall::new(2), camera(320, 240));
+    let views = [-7.0, 1.0, 9.0].map(|angle_deg| {
+        let pose = orbit(angle_deg, 2.0);
+        let [mut pixels, printed] = [&wall, &poster].map(|it| it.render(&lens, &pose));
+        for row in (80..160).map(|y| 320 * y + 120..320 * y + 200) {
+            pixels[row.clone()].copy_from_slice(&printed[row]);
+        }
+        view(pose, &root_sift(GrayImage::new(320, 240, &pixels).unwrap(), 1_200).unwrap())
+    });
+    let first = visit(&wall, 0.0, &[-8.0, 0.0, 8.0]).map;
+    let pass = triangulated(views.into()).unwrap();
+    let on_poster = |map: &LandmarkMap| {
+        map.positions().iter().filter(|at| at.iter().all(|it| it.abs() < 0.25)).count()
+    };
+    let added = on_poster(&extended(first.clone(), &pass)) - on_poster(&first);
+    assert!(50 < added && added == on_poster(&pass.map), "{added}");
+}
