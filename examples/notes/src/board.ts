@@ -4,7 +4,7 @@
 // The mirror says which exist, and the resolver says where they are. A device keeps the places that were found, with
 // their notes, and draws them without a network.
 
-import { type Anchor, Capture, type Client, type Device, type Frame, link, type Link, type Mirror, type Resolved, type Resolver, type Vector3, type XrPose } from "anchorhold";
+import { type Anchor, Capture, type Client, type Device, type Frame, link, type Link, type Mirror, type Resolved, type Resolver, type ResolverHint, type Vector3, type XrPose } from "anchorhold";
 import { messageOf, reasonOf } from "./errors.js";
 import { floorTag, isOnFloor, likeliestFloor } from "./floors.js";
 import { newAlias, type NewAnchor, Outbox, type Unsent } from "./outbox.js";
@@ -135,6 +135,12 @@ export class Board {
   /** The places that the camera has found on this floor, and that still exist. */
   get found(): Resolved[] {
     return this.resolver.anchors.filter(({ anchor }) => this.anchors.has(anchor.id) && !this.isOnAnotherFloor(anchor));
+  }
+
+  /** How the search goes. The resolver is done with any place, even one that is hidden. */
+  get searchStatus(): { hint: ResolverHint; progress: number } {
+    const { hint, progress } = this.resolver;
+    return hint === "done" && this.found.length === 0 ? { hint: "look_around", progress: 0 } : { hint, progress };
   }
 
   /** Whether there is a place to look for. */

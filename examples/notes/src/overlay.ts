@@ -84,7 +84,7 @@ export class Overlay implements CameraListener {
     setText("coarse", fixWarning(board.here));
     const progress = board.scan?.capture.progress ?? 0;
     byId("progress").setAttribute("value", String(progress));
-    byId("search-progress").setAttribute("value", String(board.resolver.progress));
+    byId("search-progress").setAttribute("value", String(board.searchStatus.progress));
     byId("search").hidden = !view || !!board.scan || board.found.length > 0 || !board.hasPlaces;
     byId("scan").hidden = !board.scan;
     byId("actions").hidden = !!board.scan || !!this.draftAt;
@@ -109,7 +109,7 @@ export class Overlay implements CameraListener {
   }
 
   private hint(view: View | undefined): string {
-    const { scan, outbox, mirror, deletesInFlight, found, hasPlaces, resolver } = this.board;
+    const { scan, outbox, mirror, deletesInFlight, found, hasPlaces, resolver, searchStatus } = this.board;
     if (scan && !view) return LOST_HINT;
     if (scan?.capture.hint === "move_sideways" && scan.capture.progress >= PROGRESS_MIN) return "Walk further, or save now.";
     if (scan) return SCAN_HINTS[scan.capture.hint];
@@ -124,8 +124,8 @@ export class Overlay implements CameraListener {
     if (found.length > 0) return this.draftAt ? "The note goes to the marked spot." : "Aim at where a note should go.";
     if (!hasPlaces) return "Aim at a surface with a pattern, and add a place.";
     // Until something is recognized, a warning may tell why.
-    const [warning] = resolver.hint === "look_around" ? [...resolver.warnings.values()] : [];
-    return warning ?? SEARCH_HINTS[resolver.hint];
+    const [warning] = searchStatus.hint === "look_around" ? [...resolver.warnings.values()] : [];
+    return warning ?? SEARCH_HINTS[searchStatus.hint];
   }
 
   private draft(at: NoteSpot | undefined): void {

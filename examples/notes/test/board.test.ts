@@ -108,3 +108,15 @@ void test("a place without a floor is drawn and decides nothing, and other floor
   board.changeFloor("");
   assert.equal(drawn(), "");
 });
+
+void test("the search goes on while only a place of another floor is found", () => {
+  const [own, other] = [placeOn("own", "floor:1"), placeOn("other", "floor:2")];
+  const { board, resolver } = onlineBoard(own, other);
+  board.changeFloor("1");
+  Object.assign(resolver, { hint: "move_closer", progress: 0.4 });
+  assert.deepEqual(board.searchStatus, { hint: "move_closer", progress: 0.4 });
+  Object.assign(resolver, { hint: "done", progress: 1, anchors: [{ anchor: other, pose: POSE, inliers: 50 }] });
+  assert.deepEqual(board.searchStatus, { hint: "look_around", progress: 0 });
+  resolver.anchors.push({ anchor: own, pose: POSE, inliers: 30 });
+  assert.deepEqual(board.searchStatus, { hint: "done", progress: 1 });
+});
