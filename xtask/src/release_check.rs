@@ -22,7 +22,7 @@ pub(crate) const USAGE: &str = "usage: cargo xtask release-check [OPTION...] [PA
   --seed N             the seed of the scenarios; without it, a random one
   --only TEXT          run only the steps whose names contain TEXT; may be repeated
   --skip TEXT          leave out the steps whose names contain TEXT; may be repeated
-  --binary FILE        use this binary instead of building with `--release`
+  --binary FILE        use this binary instead of building with `--profile dist`
   --chaos-binary FILE  use this binary instead of building with `--profile chaos`
 
 Without a part, all run. A step's name follows `==>` in the output. The part `long` always builds
@@ -30,7 +30,7 @@ its own binaries.";
 
 const PARTS: [&str; 4] = ["figures", "scenarios", "soak", "long"];
 /// The binaries: what a scenario can do with the first, it does.
-const RELEASE: &str = "target/release/anchorhold";
+const RELEASE: &str = "target/dist/anchorhold";
 const WITH_HOOKS: &str = "target/chaos/anchorhold";
 const SOAK_MINUTES: &str = "150";
 
@@ -59,7 +59,7 @@ const BUILDS: [(&str, &[&str]); 3] = [
     ),
 ];
 
-/// The commands of the part `figures`. `BINARY` is the release build, and a word that starts with
+/// The commands of the part `figures`. `BINARY` is the shipped build, and a word that starts with
 /// `$` begins with one of [`INPUTS`].
 const FIGURES: [&str; 32] = [
     "benches/write_peers.py --binary BINARY --seconds 2",
@@ -253,7 +253,8 @@ fn build(root: &Path, options: &Options) -> anyhow::Result<()> {
     };
     let has_scenarios = options.includes("scenarios");
     if options.binary.is_none() && (has_scenarios || options.includes("figures")) {
-        build("release")?;
+        // What the packages and the image ship.
+        build("dist")?;
     }
     if options.chaos_binary.is_none() && (has_scenarios || options.includes("soak")) {
         // Optimized, because scenarios have budgets. The part `long` reuses it.
