@@ -172,6 +172,9 @@ pub struct Resources {
     pub disk_bytes: u64,
     /// File descriptors.
     pub open_files: u64,
+    /// Threads of its process.
+    #[serde(default)]
+    pub threads: u64,
     /// The part of the memory that holds decoded landmark maps.
     #[serde(default)]
     pub map_cache_bytes: u64,

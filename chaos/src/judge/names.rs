@@ -68,7 +68,7 @@ invariants! {
     PinnedStaysHome "pinned_stays_home" "No node outside a pinned region serves that region's anchors, or has any of their fields in a file or log.";
     RollbackUntilFinalized "rollback_until_finalized" "The previous release reads an upgraded node's data until the cluster is finalized, and refuses it afterwards.";
     UpgradeKeepsServing "upgrade_keeps_serving" "During a rolling upgrade no call fails, except reads that are sent to one chosen node.";
-    ResourcesLevelOff "resources_level_off" "Memory, disk usage and the numbers of shards and open files stop growing on the node that gets no faults.";
+    ResourcesLevelOff "resources_level_off" "Memory, disk usage and the numbers of shards, threads and open files stop growing on the node that gets no faults, and it keeps purging.";
 }
 
 impl Invariant {

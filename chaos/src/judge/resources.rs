@@ -1,4 +1,4 @@
-//! Judges whether the memory, disk space, open files and shards of a node level off in a long run.
+//! Judges whether the memory, disk space, open files, threads and shards of a node level off in a long run.
 //!
 //! Only a node that swarms spare is sampled: a restart would hide a leak.
 
@@ -14,10 +14,11 @@ const GROWTH_PERCENT_MAX: u64 = 20;
 
 /// What is compared: its name, the unit that it is shown in, and how it is read from a sample.
 type Measure = (&'static str, u64, fn(&Resources) -> u64);
-const MEASURES: [Measure; 4] = [
+const MEASURES: [Measure; 5] = [
     ("MiB of memory", 1 << 20, |sample| sample.memory_bytes),
     ("MiB of disk", 1 << 20, |sample| sample.disk_bytes),
     ("open files", 1, |sample| sample.open_files),
+    ("threads", 1, |sample| sample.threads),
     ("shards", 1, |sample| sample.shards),
 ];
 const MAP_CACHE: Measure = ("KiB of cached maps", 1 << 10, |sample| sample.map_cache_bytes);
@@ -49,7 +50,7 @@ pub(super) fn judge(samples: &[(u64, Resources)], findings: &mut Findings) {
     }
 }
 
-/// A node that completed several purges in the first third must complete one in the last.
+/// The node must complete a purge in the last third, or the run has not shown that purges go on.
 fn judge_purges(node: &str, samples: &[(u64, Resources)], findings: &mut Findings) {
     let count = |part: &[(u64, Resources)]| {
         part.windows(2).filter(|pair| pair[0].1.purged_before_s < pair[1].1.purged_before_s).count()
@@ -58,7 +59,7 @@ fn judge_purges(node: &str, samples: &[(u64, Resources)], findings: &mut Finding
     let [first, middle, last] = counts[..] else { return };
     let text =
         format!("{node} completed {first}, {middle}, {last} purges in the thirds of the run");
-    if 1 < first && last == 0 {
+    if last == 0 {
         findings.violate(ResourcesLevelOff, || text, Vec::new);
     } else {
         findings.notes.push(text);
@@ -85,15 +86,17 @@ mod tests {
     use super::*;
 
     /// Judges a run with one sample a minute, whose map cache grows by 1 KiB a minute.
-    fn findings(minutes: u64, at_minute: impl Fn(u64) -> [u64; 5]) -> Findings {
+    fn findings(minutes: u64, at_minute: impl Fn(u64) -> [u64; 6]) -> Findings {
         let sample = |minute| {
-            let [memory_bytes, disk_bytes, open_files, shards, purged_before_s] = at_minute(minute);
+            let [memory_bytes, disk_bytes, open_files, shards, threads, purged_before_s] =
+                at_minute(minute);
             let (node, map_cache_bytes) = ("a1".to_owned(), minute << 10);
             let used = Resources {
                 node,
                 memory_bytes,
                 disk_bytes,
                 open_files,
+                threads,
                 map_cache_bytes,
                 shards,
                 purged_before_s,
@@ -106,7 +109,7 @@ mod tests {
     }
 
     /// The checks and the violations of such a run.
-    fn judged(minutes: u64, at_minute: impl Fn(u64) -> [u64; 5]) -> (u64, u64) {
+    fn judged(minutes: u64, at_minute: impl Fn(u64) -> [u64; 6]) -> (u64, u64) {
         let findings = findings(minutes, at_minute);
         let checked = findings.checked.get(&ResourcesLevelOff).copied().unwrap_or_default();
         (checked, findings.count(ResourcesLevelOff))
@@ -114,34 +117,37 @@ mod tests {
 
     #[test]
     fn a_cache_that_fills_and_a_log_that_is_purged_pass() {
-        let usage = |minute: u64| [100 + 10 * minute.min(25), 200 + 40 * (minute % 7), 50, 24, 0];
-        assert_eq!(judged(60, usage), (4, 0));
+        let usage =
+            |minute: u64| [100 + 10 * minute.min(25), 200 + 40 * (minute % 7), 50, 24, 9, minute];
+        assert_eq!(judged(60, usage), (5, 0));
     }
 
     #[test]
     fn a_steady_leak_of_each_resource_is_found() {
-        assert_eq!(judged(60, |minute| [100 + 2 * minute, 200, 50, 24, 0]), (4, 1));
-        assert_eq!(judged(60, |minute| [100, 200 + 4 * minute, 50, 24, 0]), (4, 1));
-        assert_eq!(judged(60, |minute| [100, 200, 50 + minute, 24, 0]), (4, 1));
-        assert_eq!(judged(60, |minute| [100, 200, 50, 24 + minute, 0]), (4, 1));
+        assert_eq!(judged(60, |minute| [100 + 2 * minute, 200, 50, 24, 9, minute]), (5, 1));
+        assert_eq!(judged(60, |minute| [100, 200 + 4 * minute, 50, 24, 9, minute]), (5, 1));
+        assert_eq!(judged(60, |minute| [100, 200, 50 + minute, 24, 9, minute]), (5, 1));
+        assert_eq!(judged(60, |minute| [100, 200, 50, 24 + minute, 9, minute]), (5, 1));
+        assert_eq!(judged(60, |minute| [100, 200, 50, 24, 9 + minute, minute]), (5, 1));
     }
 
     #[test]
     fn purges_are_counted_and_must_not_stop() {
-        let steady = findings(150, |minute| [1, 1, 1, 1, (minute + 5) / 10]);
+        let steady = findings(150, |minute| [1, 1, 1, 1, 1, (minute + 5) / 10]);
         assert_eq!(steady.notes[1], "a1 completed 5, 5, 5 purges in the thirds of the run");
         assert_eq!(steady.count(ResourcesLevelOff), 0);
-        assert_eq!(judged(150, |minute| [1, 1, 1, 1, minute.min(70) / 10]), (4, 1));
+        assert_eq!(judged(150, |minute| [1, 1, 1, 1, 1, minute.min(70) / 10]), (5, 1));
+        assert_eq!(judged(150, |_| [1, 1, 1, 1, 1, 0]), (5, 1), "it never purged");
     }
 
     #[test]
     fn the_map_cache_is_reported_also_in_a_short_run() {
         let expected = "a1 had 1, 4, 7 KiB of cached maps in the thirds of the run";
-        assert_eq!(findings(9, |_| [1; 5]).notes[0], expected);
+        assert_eq!(findings(9, |_| [1; 6]).notes[0], expected);
     }
 
     #[test]
     fn a_short_run_is_not_judged() {
-        assert_eq!(judged(30, |minute| [minute; 5]), (0, 0));
+        assert_eq!(judged(30, |minute| [minute; 6]), (0, 0));
     }
 }

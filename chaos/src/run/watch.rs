@@ -141,6 +141,7 @@ async fn resources(run: &Run, node: &str) -> Option<Resources> {
         memory_bytes: metrics.sum("process_resident_memory_bytes")?,
         disk_bytes: metrics.sum("anchorhold_disk_used_bytes")?,
         open_files: metrics.sum("process_open_fds")?,
+        threads: metrics.sum("process_threads")?,
         shards: metrics.sum("anchorhold_raft_replicas")?,
         purged_before_s: metrics
             .sum("anchorhold_purged_before_timestamp_seconds")
