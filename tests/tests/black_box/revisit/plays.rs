@@ -289,5 +289,6 @@ async fn in_real_corridors_no_anchor_is_drawn_at_a_like_door() {
         }
     }
     println!("{} of {} plays, {tally:?}", tally.right(), tally.marks.len());
-    assert!(0 < tally.right() && 2 * tally.marks.len() <= 5 * tally.right());
+    assert_eq!(tally.marks.len(), 20);
+    assert!(12 <= tally.right());
 }

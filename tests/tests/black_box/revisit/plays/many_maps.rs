@@ -98,7 +98,7 @@ async fn send_small(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_WALK and ANCHORHOLD_REVISIT"]
+#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_WALK and ANCHORHOLD_REVISIT and Linux"]
 async fn among_256_maps_at_most_three_plays_fewer_are_right_than_by_id() {
     let (walk, cluster) = (Walk::read(LOUNGE), start("").await);
     let client = connect(&cluster).await;
@@ -125,6 +125,8 @@ async fn among_256_maps_at_most_three_plays_fewer_are_right_than_by_id() {
     }
     println!("each of the first {WARMING_FRAMES} frames took {cold:.0?} on average");
     assert!(0 < tallies[1].right() && tallies[0].right() <= tallies[1].right() + 3);
+    assert!(!cpu[0].is_zero(), "the system does not tell the node's CPU time");
+    assert!(cpu[1] <= 2 * cpu[0], "CPU time by id and by position: {cpu:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
