@@ -5,9 +5,7 @@
 //! The files are found by walking the directories, so that a source archive without git passes too.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
 use std::path::Path;
-use std::process::Command;
 
 use super::{read, root};
 
@@ -44,25 +42,32 @@ fn broken_links_anchors_and_paths_are_found() {
 
 #[test]
 fn messages_alerts_and_comments_name_only_pages_and_headings_that_exist() {
-    // This needs no repository, and leaves out build products, which may be of an older commit.
-    let search = ["grep", "--no-index", "--exclude-standard", "--no-color", "-Ilz", r"docs/.*\.md"];
-    let output = match Command::new("git").args(search).current_dir(root()).output() {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            eprintln!("skipped: git is not installed");
-            return;
-        }
-        output => output.unwrap(),
-    };
-    let (files, paths) = (String::from_utf8_lossy(&output.stdout), paths());
-    assert!(files.contains("deploy/prometheus/alerts.yml"), "{output:?}");
-    let mut broken = Vec::new();
-    // This file has broken examples.
-    for file in files.split('\0').filter(|file| paths.contains(*file) && *file != file!()) {
-        let links = mentions(&read(file));
+    let (paths, mut broken, mut has_alerts) = (paths(), Vec::new(), false);
+    // This file has broken examples, and build products may be of an older commit.
+    for file in paths.iter().filter(|file| *file != file!() && !is_ignored(file, &paths)) {
+        // Directories and binary files have no text.
+        let links = mentions(&std::fs::read_to_string(root().join(file)).unwrap_or_default());
+        has_alerts |= file == "deploy/prometheus/alerts.yml" && !links.is_empty();
         let links = links.iter().filter(|link| !link_resolves("README.md", link, &paths, &read));
         broken.extend(links.map(|link| format!("{file}: {link}")));
     }
+    assert!(has_alerts, "the alerts were not checked");
     assert!(broken.is_empty(), "\n{}", broken.join("\n"));
+}
+
+/// Whether a `.gitignore` names a path, by a rule of the form `/path`, `name/` or `prefix*/`.
+fn is_ignored(path: &str, paths: &BTreeSet<String>) -> bool {
+    Path::new(path).ancestors().any(|directory| {
+        let rules = directory.join(".gitignore").to_string_lossy().into_owned();
+        let inside = Path::new(path).strip_prefix(directory).unwrap();
+        let names = || inside.iter().map(|name| name.to_string_lossy());
+        let applies = |rule: &str| match (rule.strip_prefix('/'), rule.strip_suffix("*/")) {
+            (Some(start), _) => inside.starts_with(start),
+            (None, Some(prefix)) => names().any(|name| name.starts_with(prefix)),
+            (None, None) => names().any(|name| name == rule.trim_end_matches('/')),
+        };
+        paths.contains(&rules) && read(&rules).lines().any(applies)
+    })
 }
 
 #[test]
