@@ -37,7 +37,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         config.service_generator(Box::new(Services::new()));
     }
     // A release had these, and prost does not derive them beside a repeated message.
-    for message in ["Issuer", "KnownIdsIssuer", "SetIssuerRequest"] {
+    for message in
+        ["Issuer", "KnownIdsIssuer", "SetIssuerRequest", "GetClusterStatusResponse", "Node"]
+    {
         config.message_attribute(format!(".anchorhold.admin.v1.{message}"), "#[derive(Eq, Hash)]");
     }
     if std::env::var_os("CARGO_FEATURE_JSON").is_some() {

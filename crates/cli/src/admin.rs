@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 mod compare;
 pub(crate) mod contexts;
 mod finalize;
+mod findings;
 mod node;
 pub(crate) mod placement;
 pub(crate) mod plan;

@@ -57,7 +57,8 @@ use crate::index::Indexes;
 use crate::limits::Limiters;
 use crate::localizer::Localizer;
 use crate::protocol::{self, NodeReply, NodeRequest};
-use crate::report::{KnownReports, Ledger, Seen, TlsReport};
+use crate::report::finding::Finding;
+use crate::report::{KnownReports, Ledger, Seen};
 use crate::token::key_sets::KeySets;
 use crate::watch::Histories;
 
@@ -99,7 +100,7 @@ pub struct Core {
     /// The files that somebody has removed and that are not written again yet, for people.
     pub(crate) missing_files: Mutex<Vec<String>>,
     /// What is wrong with the certificates.
-    pub(crate) tls_report: Mutex<TlsReport>,
+    pub(crate) tls_report: Mutex<Vec<Finding>>,
     /// Whether the last reload of the configuration has failed.
     pub(crate) is_reload_failing: AtomicBool,
     /// Why the last purge has failed, for people.

@@ -9,6 +9,7 @@ pub mod backup;
 pub mod changes;
 mod encoding;
 pub mod radio;
+mod survey;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, RegionSpec};
 
+pub use self::survey::SurveyRequest;
 use crate::report::{DeliveryReport, LinksReport, ReportDifference, ReportExtension, ReportMark};
 
 pub use self::encoding::{DecodeError, decode, encode};
@@ -111,6 +113,8 @@ pub enum NodeRequest {
     CheckCatalog,
     /// The last key set of the OIDC issuer with this URL and audience.
     IssuerKeys(String, String),
+    /// Pass a survey's request on to a node that the sender does not reach. Needs format 8.
+    RelaySurvey(NodeId, SurveyRequest),
 }
 
 /// What a backup asks of the node that holds a view.
@@ -191,6 +195,8 @@ pub enum NodeReply {
     ExtendedStatus(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>),
     /// To `IssuerKeys`: a `StoredKeySet` as JSON, if the node has one.
     IssuerKeys(Option<String>),
+    /// As `ExtendedStatus`, if the node has findings. Each is a serialized `Finding`. Needs format 8.
+    StatusWithFindings(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>, Vec<Vec<u8>>),
 }
 
 /// Where a replica's log ends.

@@ -7,6 +7,8 @@
 //! One table ([`Ledger`]) serves every asker, because the asker says what it knows. See
 //! docs/internals/placement.md.
 
+pub mod finding;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +18,10 @@ use anchorhold_model::{NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::finding::Finding;
+
 /// Removed replicas that a node remembers; who knows less is told everything.
 const GONE_MAX: usize = 1_024;
-
-/// How a notice about accounts that are on a single disk begins.
-pub const UNREPLICATED: &str = "not replicated:";
-
-/// How the cluster's status begins to say that a node cannot fetch an issuer's keys.
-pub fn issuer_fetch_failure(url: &str, audience: &str) -> String {
-    format!("cannot fetch the signing keys of issuer {url} (audience {audience})")
-}
 
 /// How a node and its replicas are.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,8 +44,13 @@ pub struct NodeReport {
     pub clock_offset_ms: Option<i64>,
     /// What the last round of scrubbing found damaged, for people.
     pub damage: Vec<String>,
-    /// What is wrong with its TLS.
-    pub tls: TlsReport,
+    /// Its findings before format 8.
+    #[serde(rename = "tls")]
+    pub sentences: Sentences,
+    /// Its findings from format 8 on. They are sent beside the report, because the encoding of a released
+    /// type is fixed.
+    #[serde(skip)]
+    pub findings: Vec<Finding>,
     /// What it has seen over time, if it leads the catalog.
     pub seen: Seen,
     /// Fsyncs of the log since the process started.
@@ -62,14 +63,13 @@ pub struct NodeReport {
     pub replicas: BTreeMap<ShardId, Arc<ReplicaReport>>,
 }
 
-/// What is wrong with a node's TLS, for people. Empty as a rule.
+/// A node's findings as release 0.6.0 reads them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TlsReport {
-    /// What needs attention, such as a certificate that expires soon; also a failed reload of the
-    /// configuration.
-    pub warnings: Vec<String>,
-    /// What makes the cluster degraded: an expired certificate; also a purge that fails, and nodes that
-    /// have yet to join.
+pub struct Sentences {
+    /// What needs attention.
+    #[serde(rename = "warnings")]
+    pub notices: Vec<String>,
+    /// What makes the cluster degraded.
     pub problems: Vec<String>,
 }
 

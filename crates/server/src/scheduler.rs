@@ -62,12 +62,13 @@ use tokio::task::JoinHandle;
 
 pub use crate::report::{Seen, ShardPast};
 
-use self::cluster_status::Survey;
+use self::cluster_status::{Poll, Survey, collect};
 use self::disk_gauges::DiskGauges;
 use self::disk_space::DiskModel;
 use self::executor::Ends;
 use self::full_disks::FullDisks;
 use self::headroom::HeadroomGauges;
+use self::links::Links;
 use self::observe::Observer;
 use self::stuck_operators::{broken_link, why_hopeless};
 use crate::config::PlacementSettings;
@@ -176,11 +177,18 @@ impl Scheduler {
     async fn look(&mut self) {
         let needs_links =
             self.headroom.is_due() || self.has_cut_links || links::has_blocked_peer(&self.core);
-        let survey = match needs_links {
-            true => links::survey(&self.core).await,
-            false => self.core.survey().await,
-        };
-        self.has_cut_links = !survey.links.cut.is_empty();
+        if needs_links {
+            let survey = collect::survey_directly(&self.core).await;
+            self.has_cut_links = !survey.links.cut.is_empty();
+            self.act(&survey.poll, Some(&survey)).await;
+        } else {
+            let poll = self.core.poll().await;
+            self.act(&poll, None).await;
+        }
+    }
+
+    /// `survey` is the one that the poll is part of, if the links were asked for.
+    async fn act(&mut self, poll: &Poll, survey: Option<&Survey>) {
         let now = self.observer.now();
         if self.observer.has_slept(now) || self.observer.is_off(now, self.core.host.common_wall()) {
             tracing::info!("the process was paused or the clock jumped; restarting node timers");
@@ -190,8 +198,8 @@ impl Scheduler {
             return;
         }
         let liveness = NodeLiveness(&self.core.host);
-        self.observer.excuse_late_reports(&survey, |node| liveness.is_lost(node), now);
-        let changes = self.observer.look(&survey, now);
+        self.observer.excuse_late_reports(poll, |node| liveness.is_lost(node), now);
+        let changes = self.observer.look(poll, now);
         for (node_id, from, state) in changes {
             log_state_change(node_id, from, state, &self.settings);
             self.propose(CatalogCommand::SetNodeState { node_id, from, state }).await;
@@ -199,18 +207,20 @@ impl Scheduler {
         self.end_maintenance(now).await;
         let catalog = self.core.catalog();
         self.leave_alone_what_was_canceled(&catalog, now);
-        self.give_up_hopeless(&survey, &catalog, now).await;
+        self.give_up_hopeless(poll, &catalog, now).await;
         self.see_to_operators(&catalog);
         if !self.observer.has_listened(now) {
             return;
         }
         let config = self.settings.planning(&catalog.scheduler);
-        let mut view = self.view(&survey, &catalog, &config, now);
-        self.headroom.look(&survey, &view, &config);
+        let no_links = Links::default();
+        let links = survey.map_or(&no_links, |survey| &survey.links);
+        let mut view = self.view(poll, links, &catalog, &config, now);
+        self.headroom.look(survey, &view, &config);
         if catalog.scheduler.is_paused {
             return;
         }
-        self.full_disks.mark_lost(&survey, &mut view, &config, now);
+        self.full_disks.mark_lost(poll, &mut view, &config, now);
         for shard_id in anchorhold_placement::preempted(&view, &config, now) {
             let Some(record) = catalog.operators.get(&shard_id) else { continue };
             tracing::info!(operator = %record.operator, "operator cancelled: the home region comes first");
@@ -241,7 +251,8 @@ impl Scheduler {
     /// rests as long as ever.
     fn view(
         &mut self,
-        survey: &Survey,
+        survey: &Poll,
+        links: &Links,
         catalog: &CatalogState,
         config: &PlacementConfig,
         now: Timestamp,
@@ -258,7 +269,7 @@ impl Scheduler {
             true => disks.with_maps_counted_twice(),
             false => disks,
         };
-        let mut view = view::view_with(survey, catalog, &self.settings, seen, disks);
+        let mut view = view::view_with(survey, links, catalog, &self.settings, seen, disks);
         self.broken_links.retain(|_, until| now < *until);
         self.broken_links.keys().for_each(|(from, to)| view.avoid(*from, *to));
         self.postponed_splits.retain(|_, until| now < *until);
@@ -330,7 +341,7 @@ impl Scheduler {
     }
 
     /// Gives up operators that get no further.
-    async fn give_up_hopeless(&mut self, survey: &Survey, catalog: &CatalogState, now: Timestamp) {
+    async fn give_up_hopeless(&mut self, survey: &Poll, catalog: &CatalogState, now: Timestamp) {
         for record in catalog.operators.values() {
             let Some(why) = why_hopeless(record, survey, catalog, now) else { continue };
             tracing::warn!(operator = %record.operator, "operator cancelled: {why}");

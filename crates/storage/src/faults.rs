@@ -187,6 +187,10 @@ impl FileSystem for FaultyFs {
         self.inner.space(dir)
     }
 
+    fn space_ignoring_inodes(&self, dir: &Path) -> io::Result<u64> {
+        self.switch.before_growth().map_or(Ok(0), |()| self.inner.space_ignoring_inodes(dir))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         self.inner.lock(path)
     }

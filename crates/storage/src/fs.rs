@@ -69,6 +69,14 @@ pub trait FileSystem: Send + Sync + 'static {
     /// Whatever the operating system says.
     fn space(&self, dir: &Path) -> io::Result<u64>;
 
+    /// What [`Self::space`] would be with enough inodes.
+    ///
+    /// # Errors
+    /// Whatever the operating system says.
+    fn space_ignoring_inodes(&self, dir: &Path) -> io::Result<u64> {
+        self.space(dir)
+    }
+
     /// Takes an exclusive lock on a path, creating the file. It is given back when the result is
     /// dropped or the process ends.
     ///

@@ -388,6 +388,14 @@ async fn a_disk_without_free_inodes_is_full_until_it_has_some_again() {
     wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
     disks.take_inodes(1).unwrap();
     wait_for_disks_of(&cluster, 1, admin_v1::DiskState::Full).await;
+    let admin = cluster.admin(0);
+    let status = admin.clusters().get_cluster_status(admin.request(Default::default())).await;
+    let found = status.unwrap().into_inner().findings;
+    assert!(
+        found.iter().any(|it| it.code() == admin_v1::FindingCode::DiskLacksInodes),
+        "{found:?}"
+    );
+    assert!(found.iter().all(|it| !it.message.contains("add space")), "{found:?}");
     disks.set_inodes(1, 10_000).unwrap();
     wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
 }

@@ -31,7 +31,14 @@ async fn the_last_of_three_nodes_says_everywhere_that_the_quorum_is_lost() {
     assert_eq!(status["health"], "unavailable");
     assert_eq!(status["shards_without_quorum"], status["shards"]);
     assert!(status["problems"][0].as_str().unwrap().starts_with("quorum lost"), "{status}");
+    let (lost, partial) = (&status["findings"][0], &status["findings"][1]);
+    assert_eq!([&lost["code"], &lost["severity"]], ["quorum_lost", "unavailable"]);
+    assert_eq!(partial["code"], "partial_view");
+    assert_eq!(shell.json(&["plan", "explain"])["findings"][0], *lost);
+    assert_eq!(shell.json(&["node", "list"])[0]["findings"][0], *partial);
     for shard in shell.json(&["shard", "list"]).as_array().unwrap() {
+        assert_eq!(shard["findings"][0]["message"], lost["message"]);
+        assert_eq!(shard["findings"][0]["subject"]["shard_ids"][0], shard["shard_id"]);
         assert_eq!((&shard["state"], &shard["leader_node_id"]), (&"no quorum".into(), &0.into()));
     }
     assert_eq!(shell.json(&["shard", "show", "0"])["quorum_lost"], true);

@@ -4,7 +4,7 @@ use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1, v1};
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::output;
 use anchorhold_commands::context::{ClientArgs, Context};
-use anchorhold_server::report::UNREPLICATED;
+use anchorhold_server::report::finding::Code;
 use anyhow::Context as _;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -164,10 +164,8 @@ pub(crate) async fn run(args: AccountArgs) -> anyhow::Result<()> {
                     "the answer that showed the key was lost: make another with `anchorhold account key create ACCOUNT`",
                 ),
             }
-            for warning in super::cluster::warnings(&admin).await {
-                if warning.starts_with(UNREPLICATED) {
-                    output::tell(&format!("warning: {warning}"));
-                }
+            for finding in super::findings::fetch(&admin, Code::Unreplicated).await {
+                output::tell(&format!("warning: {}", finding.message));
             }
             Ok(())
         }

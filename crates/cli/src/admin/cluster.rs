@@ -9,10 +9,11 @@ use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::output::{self, Format, bytes, thousands};
 use anchorhold_commands::context::{ClientArgs, Context, lookup, seconds};
 use anchorhold_model::NodeId;
-use anchorhold_server::report::UNREPLICATED;
+use anchorhold_server::report::finding::Code;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::admin::findings::{self, FindingView};
 use crate::admin::{finalize, node as verbs, placement, recover};
 
 /// `anchorhold cluster`.
@@ -176,6 +177,7 @@ struct StatusView {
     shards_degraded: u32,
     drained_node_ids: Vec<u64>,
     notices: Vec<String>,
+    findings: Vec<FindingView>,
     accounts: u32,
     anchors: u64,
     bytes: u64,
@@ -205,6 +207,7 @@ struct NodeView {
     start_time: Option<String>,
     tls_issuer: Option<String>,
     tls_trusted_cas: Vec<String>,
+    findings: Vec<FindingView>,
 }
 
 #[derive(Serialize)]
@@ -237,6 +240,7 @@ pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
     };
     let request = admin_v1::GetClusterStatusRequest {};
     let status = context.admin()?.get_cluster_status(request).await?;
+    let found = findings::of_status(&status);
     let view = StatusView::from(status);
     output::print(context.output, &view, || view.table())?;
     if check && view.health != "healthy" {
@@ -251,20 +255,13 @@ pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
             let risks = zone.risks.join("; ");
             let problem =
                 format!("zone {} of region {} cannot be lost now: {risks}", zone.zone, zone.region);
-            let cause = view.notices.iter().find(|notice| notice.starts_with(UNREPLICATED));
-            let next =
-                cause.map_or("`anchorhold cluster headroom` shows all zones", String::as_str);
+            let cause = found.iter().find(|finding| finding.code() == Code::Unreplicated);
+            let next = cause
+                .map_or("`anchorhold cluster headroom` shows all zones", |it| it.message.as_str());
             return Err(Failure::new(Exit::Unhealthy, problem, next).into());
         }
     }
     Ok(())
-}
-
-/// The problems and notices of the cluster's status, for a command that has succeeded already. There are
-/// none if the status cannot be read.
-pub(super) async fn warnings(admin: &anchorhold_client::AdminClient) -> Vec<String> {
-    let status = admin.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await;
-    status.map(|status| [status.problems, status.notices].concat()).unwrap_or_default()
 }
 
 /// Runs `anchorhold node`.
@@ -317,7 +314,9 @@ async fn list_nodes(context: &Context) -> anyhow::Result<()> {
             "TROUBLE",
         ];
         output::table(header, views.iter().map(NodeView::row))
-    })
+    })?;
+    findings::tell(views.iter().flat_map(|node| &node.findings));
+    Ok(())
 }
 
 #[derive(Serialize)]
@@ -469,6 +468,7 @@ impl From<admin_v1::GetClusterStatusResponse> for StatusView {
         };
         Self {
             health,
+            findings: findings::views(&findings::of_status(&status)),
             cluster_id: status.cluster_id,
             cluster_epoch: status.cluster_epoch,
             finalized: status.finalized,
@@ -523,8 +523,7 @@ impl StatusView {
             ("size", format!("{}, one copy", bytes(self.bytes))),
             ("cluster", format!("{}, epoch {}", self.cluster_id, self.cluster_epoch)),
         ];
-        facts.extend(self.problems.iter().map(|problem| ("problem", problem.clone())));
-        facts.extend(self.notices.iter().map(|notice| ("notice", notice.clone())));
+        facts.extend(self.findings.iter().map(|it| (it.label, it.message.clone())));
         output::facts(&facts)
     }
 }
@@ -562,6 +561,7 @@ impl From<admin_v1::Node> for NodeView {
         Self {
             state,
             disk,
+            findings: findings::views(&node.findings),
             troubles: troubles.collect(),
             disk_bytes_free: node.disk_bytes_free,
             ballast_bytes: node.ballast_bytes,

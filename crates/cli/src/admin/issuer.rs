@@ -7,7 +7,7 @@ use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::{Context, output};
 use anchorhold_proto::limits::{FEATURE_FORMAT_5, FEATURE_FORMAT_7};
-use anchorhold_server::report::issuer_fetch_failure;
+use anchorhold_server::report::finding::Code;
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum as _};
 use serde::Serialize;
@@ -128,11 +128,12 @@ pub(super) async fn run(
                 ..IssuerView::new(it.issuer.unwrap_or_default(), it.own)
             });
             let mut views: Vec<IssuerView> = plain.chain(own).chain(for_known_ids).collect();
-            let warnings = super::cluster::warnings(admin).await;
-            for view in &mut views {
-                let failure = issuer_fetch_failure(&view.url, &view.audience);
-                view.fetch_errors
-                    .extend(warnings.iter().filter(|it| it.contains(&failure)).cloned());
+            for failure in super::findings::fetch(admin, Code::IssuerUnavailable).await {
+                let subject = failure.subject.unwrap_or_default();
+                let issuer = (&subject.issuer_url, &subject.issuer_audience);
+                for view in views.iter_mut().filter(|it| (&it.url, &it.audience) == issuer) {
+                    view.fetch_errors.push(failure.message.clone());
+                }
             }
             output::print(context.output, &views, || table(&views))?;
             for error in views.iter().flat_map(|view| &view.fetch_errors) {

@@ -14,6 +14,8 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::admin::findings::{self, FindingView};
+
 /// How often a change that is waited for is looked at.
 const CHANGE_POLL: Duration = Duration::from_millis(200);
 /// How often a command that waits says what is in the way.
@@ -130,6 +132,7 @@ struct PlanView {
     paused: bool,
     operators: Vec<OperatorView>,
     refusals: Vec<RefusalView>,
+    findings: Vec<FindingView>,
 }
 
 #[derive(Serialize)]
@@ -508,6 +511,7 @@ pub(crate) async fn explain(client: &ClientArgs) -> anyhow::Result<()> {
     let refusals = plan.refusals.into_iter().map(RefusalView::from);
     let view = PlanView {
         paused: plan.paused,
+        findings: findings::views(&plan.findings),
         operators: plan.operators.into_iter().map(OperatorView::from).collect(),
         refusals: refusals.collect(),
     };
@@ -524,8 +528,14 @@ pub(crate) async fn explain(client: &ClientArgs) -> anyhow::Result<()> {
             refused.map(|one| format!("{}  waiting: {}", ShardId(one.shard_id), one.text())),
         );
         if lines.is_empty() {
-            lines.push("nothing is to be done".to_owned());
+            let idle = if view.findings.is_empty() {
+                "nothing is to be done"
+            } else {
+                "no change is planned"
+            };
+            lines.push(idle.to_owned());
         }
+        lines.extend(view.findings.iter().map(|it| format!("{}: {}", it.label, it.message)));
         lines.join("\n")
     })
 }

@@ -9,10 +9,8 @@ use anchorhold_proto::text::to_hex;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
+use crate::admin::findings::{self, FindingView};
 use crate::admin::placement::{self, OperatorView, RefusalView};
-
-const QUORUM_LOST: &str = "quorum lost: restart the nodes that are down on their data directories, \
-    or restore the network";
 
 /// `anchorhold shard`.
 #[derive(Args, Debug)]
@@ -105,6 +103,7 @@ struct ShardView {
     quorum_lost: bool,
     /// "ok", "degraded", "electing" or "no quorum".
     state: &'static str,
+    findings: Vec<FindingView>,
 }
 
 #[derive(Serialize)]
@@ -213,9 +212,7 @@ async fn list(context: &Context, account: Option<&str>) -> anyhow::Result<()> {
             ["SHARD", "FROM", "LEADER", "TERM", "REPLICAS", "REVISION", "ANCHORS", "SIZE", "STATE"];
         output::table(header, views.iter().map(ShardView::row))
     })?;
-    if views.iter().any(|shard| shard.quorum_lost) {
-        output::tell(QUORUM_LOST);
-    }
+    findings::tell(views.iter().flat_map(|shard| &shard.findings));
     Ok(())
 }
 
@@ -267,6 +264,7 @@ impl From<admin_v1::Shard> for ShardView {
         };
         Self {
             state,
+            findings: findings::views(&shard.findings),
             quorum_lost: shard.quorum_lost,
             shard_id: shard.shard_id,
             placement_class: shard.placement_class,
@@ -336,9 +334,7 @@ impl ShardDetail {
         facts.extend(self.operator.iter().map(|one| ("under way", change(one))));
         facts.extend(self.next.iter().map(|one| ("next", change(one))));
         facts.extend(self.refusal.iter().map(|one| ("waiting", one.text())));
-        if shard.quorum_lost && self.refusal.is_none() {
-            facts.push(("waiting", QUORUM_LOST.to_owned()));
-        }
+        facts.extend(shard.findings.iter().map(|it| (it.label, it.message.clone())));
         let rows = shard.replicas.iter().map(|replica| {
             [
                 NodeId(replica.node_id).to_string(),

@@ -9,6 +9,7 @@ mod cluster;
 mod debug;
 mod decommission;
 pub(crate) mod finalize;
+mod findings;
 mod issuer;
 mod placement;
 mod presplit;

@@ -12,7 +12,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_consensus::{Host, NodeLiveness, Offload};
@@ -41,12 +41,14 @@ pub struct Disk {
     /// Free bytes at the last look.
     free_bytes: AtomicU64,
     ballast_bytes: AtomicU64,
+    lacks_inodes: AtomicBool,
     /// `None` before the first count. Never held during one.
     counted: Mutex<Option<Counted>>,
     /// One at a time moves the ballast. Holds how full the disk was at the last look.
     state: Mutex<DiskState>,
     /// Held during a [`Self::probe`].
     pub(crate) probe_turn: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) probes_begun: AtomicU64,
 }
 
 /// What a count of the data directory's files has found.
@@ -73,6 +75,8 @@ impl Disk {
             counted: Mutex::default(),
             state: Mutex::default(),
             probe_turn: Arc::default(),
+            probes_begun: AtomicU64::default(),
+            lacks_inodes: AtomicBool::default(),
         }
     }
 
@@ -113,6 +117,7 @@ impl Disk {
 
     /// Writes and syncs a small file. Only the time counts: a disk that refuses it has answered.
     pub(crate) fn probe(&self) {
+        self.probes_begun.fetch_add(1, Ordering::Relaxed);
         let path = self.dir.join("probe");
         if let Ok(file) = self.fs.create(&path, 1) {
             drop(file.write_at(&[1], 0).and_then(|()| file.sync_data()));
@@ -176,6 +181,11 @@ impl Disk {
                 }
             }
         }
+        let is_enough = |bytes: u64| self.reserve_bytes() <= bytes;
+        let lacks_inodes = *state != DiskState::Normal
+            && self.fs.space_ignoring_inodes(&self.dir).is_ok_and(is_enough)
+            && !is_enough(self.space());
+        self.lacks_inodes.store(lacks_inodes, Ordering::Relaxed);
         self.free_bytes.store(free, Ordering::Relaxed);
         self.ballast_bytes.store(self.ballast.held_bytes(), Ordering::Relaxed);
         if *state != before {
@@ -193,7 +203,7 @@ impl Disk {
                 free_mib,
                 bytes_max,
                 "the disk is almost full (disk.almost_full_bytes is {} MiB): this node transfers \
-                 its leaders away; add space or delete anchors",
+                 its leaders away; add space or inodes, or delete anchors",
                 almost_full_bytes >> 20
             ),
             DiskState::Full => tracing::warn!(
@@ -254,6 +264,11 @@ impl Disk {
     /// The free space at which an almost full disk counts as normal again.
     pub(crate) fn reserve_bytes(&self) -> u64 {
         self.config.almost_full_bytes.saturating_mul(5) / 4
+    }
+
+    /// Whether the file system was short of inodes at the last look, and not of bytes.
+    pub(crate) fn lacks_inodes(&self) -> bool {
+        self.lacks_inodes.load(Ordering::Relaxed)
     }
 
     /// Bytes that were free at the last look.

@@ -5,15 +5,22 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anchorhold_consensus::{BrokenReplica, FORMAT_7, MapRepair, MapRetention, Replica, Role};
+use anchorhold_consensus::{
+    BrokenReplica, FORMAT_7, FORMAT_8, MapRepair, MapRetention, Replica, Role,
+};
 use anchorhold_model::ShardId;
 use anchorhold_model::ShardState;
 
 use super::Core;
-use crate::report::{NodeReport, ReplicaReport, ReportDifference, ReportExtension, ReportMark};
+use crate::report::finding::{Code, Finding, Subject, notice, on_shards, problem, to_sentences};
+use crate::report::{
+    NodeReport, ReplicaReport, ReportDifference, ReportExtension, ReportMark, Sentences,
+};
 
 const RELOAD_FAILING: &str = "its configuration cannot be reloaded, so the last good one stays in \
                               use; its log and `anchorhold config check` say why";
+const LACKS_INODES: &str = "its disk has free space, but too few inodes for new data (see `df -i`): \
+                            remove other files from it, or add inodes";
 
 impl Core {
     /// How this node and its replicas are.
@@ -25,20 +32,9 @@ impl Core {
         let broken = broken.map(|one| (one.descriptor.shard_id, Arc::new(report_broken(one))));
         let fitness = self.host.fitness_report();
         let log = self.log.stats();
-        let mut tls = self.tls_report.lock().clone();
-        // Nodes of every release show these warnings as notices.
-        if self.is_reload_failing.load(Ordering::Relaxed) {
-            tls.warnings.push(RELOAD_FAILING.to_owned());
-        }
-        // And these as problems.
-        tls.problems
-            .extend(self.purge_problem.lock().clone().into_iter().chain(self.join_problem()));
-        tls.problems.extend(super::time_ahead::of_shards(self));
-        tls.problems.extend(self.pause_problem());
-        tls.warnings.extend(super::time_ahead::of_catalog(self));
-        for failure in self.key_sets.failures() {
-            let lines = if failure.locks_out { &mut tls.problems } else { &mut tls.warnings };
-            lines.push(failure.message);
+        let (mut findings, mut sentences) = (findings(self), Sentences::default());
+        if !self.host.protocol().has_format(FORMAT_8) {
+            (sentences.problems, sentences.notices) = to_sentences(&std::mem::take(&mut findings));
         }
         let maps = super::damaged_maps::describe(&MapRepair(&self.host).damaged());
         let kept_bytes = MapRetention(&self.host).kept().bytes();
@@ -52,7 +48,8 @@ impl Core {
             troubles: fitness.troubles,
             clock_offset_ms: fitness.clock_offset_ms,
             damage: [self.damage.lock().clone(), self.missing_files.lock().clone(), maps].concat(),
-            tls,
+            sentences,
+            findings,
             seen: self.seen.lock().clone(),
             fsyncs: log.fsyncs,
             fsync_micros: log.fsync_micros,
@@ -76,14 +73,15 @@ impl Core {
         paused.map(|replica| replica.shard_id()).collect()
     }
 
-    fn pause_problem(&self) -> Option<String> {
+    fn pause_problem(&self) -> Option<Finding> {
         let paused = self.paused_shards();
         (!paused.is_empty()).then(|| {
-            format!(
+            let message = format!(
                 "writes are paused in {} until a snapshot shortens the Raft log; if this lasts, \
                  check the disk's speed and free space",
                 super::quorum::name_shards(&paused)
-            )
+            );
+            problem(Code::WritesPaused, on_shards(&paused), message)
         })
     }
 
@@ -113,6 +111,28 @@ impl Core {
         });
         released
     }
+}
+
+/// What only this node can know. The survey adds the node to each subject and message.
+fn findings(core: &Core) -> Vec<Finding> {
+    let problems = [
+        (Code::WrongCluster, core.host.misplaced()),
+        (Code::DiskLacksInodes, core.disk.lacks_inodes().then(|| LACKS_INODES.to_owned())),
+        (Code::PurgeFailing, core.purge_problem.lock().clone()),
+        (Code::NodesMissing, core.join_problem()),
+    ];
+    let mut found = core.tls_report.lock().clone();
+    for (code, message) in problems {
+        found.extend(message.map(|message| problem(code, Subject::default(), message)));
+    }
+    if core.is_reload_failing.load(Ordering::Relaxed) {
+        found.push(notice(Code::ReloadFailing, Subject::default(), RELOAD_FAILING.to_owned()));
+    }
+    found.extend(super::time_ahead::of_shards(core));
+    found.extend(super::time_ahead::of_catalog(core));
+    found.extend(core.pause_problem());
+    found.extend(core.key_sets.failures());
+    found
 }
 
 fn report_replica(core: &Core, replica: &Replica, load: u64) -> ReplicaReport {

@@ -181,14 +181,14 @@ impl Core {
         let survey;
         let found = if shard == ShardId::CATALOG {
             // Every node has a replica of it.
-            survey = self.survey().await;
+            survey = self.poll().await;
             survey.catalog_shard()
         } else {
             let catalog = self.catalog();
             let members = catalog.shards.get(&shard)?.replicas.iter();
             let others = members.map(|replica| replica.node_id).filter(|id| *id != self.place.node);
             let others = others.collect();
-            survey = self.survey_of(catalog, others, REPORT_TIMEOUT.into()).await;
+            survey = self.poll_of(catalog, others, REPORT_TIMEOUT.into()).await;
             survey.shards().into_iter().find(|one| one.descriptor.shard_id == shard)?
         };
         let applied = found.replicas.values().filter_map(|replica| replica.applied_index).max();

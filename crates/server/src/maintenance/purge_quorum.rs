@@ -1,20 +1,22 @@
 //! Decides which of this node's replicas a purge may stop, by the rule of a drain.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anchorhold_model::catalog::{NodeRecord, Wish};
 use anchorhold_model::{NodeId, ShardId};
 
 use crate::core::Core;
-use crate::scheduler::cluster_status::{ShardSurvey, Survey};
-use crate::scheduler::disk_probe;
+use crate::scheduler::cluster_status::{ShardSurvey, Survey, collect};
 
 /// A shard with fewer voters has no quorum without any one of them, however long a purge waits.
 const REDUNDANT_VOTERS_MIN: usize = 3;
+/// Longest wait for the disk probe of a starved node.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// Asks all nodes, and returns the shards whose replica here may stop now.
 pub(super) async fn stoppable_shards(core: &Core) -> BTreeSet<ShardId> {
-    stoppable_in(&disk_probe::survey(core).await, core.place.node)
+    stoppable_in(&collect::survey(core, DISK_WAIT_MAX).await, core.place.node)
 }
 
 fn stoppable_in(survey: &Survey, own: NodeId) -> BTreeSet<ShardId> {
@@ -28,7 +30,7 @@ fn stoppable_in(survey: &Survey, own: NodeId) -> BTreeSet<ShardId> {
             && voters().all(|node| survey.is_up(node))
             && (voters().all(|node| node != own)
                 || survey.keeps_quorum(shard, is_stopped)
-                || voters().count() < REDUNDANT_VOTERS_MIN && !shard.degraded)
+                || voters().count() < REDUNDANT_VOTERS_MIN && !survey.is_degraded(shard))
     };
     survey.shards().into_iter().filter(may_stop).map(|shard| shard.descriptor.shard_id).collect()
 }

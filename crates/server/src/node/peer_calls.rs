@@ -13,6 +13,7 @@ use prost::Message as _;
 use crate::api::middleware::call_stats;
 use crate::core::{Core, catalog_lag};
 use crate::protocol::{self, NodeReply, NodeRequest, ShardError};
+use crate::scheduler::cluster_status::{collect, poll};
 use crate::scheduler::{
     changed_shards, delivery, disk_probe, last_sync, links, round_trip, settings, usage,
 };
@@ -48,14 +49,8 @@ impl Calls {
 
 async fn serve(core: &Arc<Core>, request: NodeRequest) -> NodeReply {
     match request {
-        NodeRequest::Status { known } => {
-            let difference = Box::new(core.report_since(known));
-            let extensions = difference.extensions();
-            match extensions.is_empty() {
-                true => NodeReply::Status(difference),
-                false => NodeReply::ExtendedStatus(difference, extensions),
-            }
-        }
+        NodeRequest::Status { known } => poll::answer(core, known),
+        NodeRequest::RelaySurvey(to, request) => collect::relay(core, to, request).await,
         NodeRequest::ReleaseBallast => NodeReply::BallastReleased(core.release_ballast()),
         NodeRequest::IsRenewing => NodeReply::IsRenewing(core.renewal_claim.is_made()),
         NodeRequest::LastIndexes { shards } => {

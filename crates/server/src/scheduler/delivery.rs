@@ -1,4 +1,4 @@
-//! Asks each node what keeps its entries from its peers, and puts the causes into words.
+//! What keeps each node's entries from its peers, and the findings about that.
 //!
 //! The request is apart from that for the links, whose certificates may not fit into one packet.
 //!
@@ -9,13 +9,11 @@ use std::time::Duration;
 
 use anchorhold_consensus::NodeLiveness;
 use anchorhold_model::{NodeId, ReplicaId, ShardId};
-use futures::future::join_all;
 
-use super::cluster_status::REPORT_TIMEOUT;
 use super::links::{list, others};
 use crate::core::Core;
-use crate::protocol::{NodeReply, NodeRequest};
 use crate::report::DeliveryReport;
+use crate::report::finding::{Code, Finding, notice, on_nodes, problem};
 
 /// What the nodes that answer say of their peers.
 #[derive(Debug, Default)]
@@ -24,29 +22,10 @@ pub(crate) struct Delivery {
     pub(super) blocked: BTreeSet<(NodeId, NodeId)>,
     /// The members that their leaders report as stalled.
     pub(super) stalled: BTreeSet<(ShardId, ReplicaId)>,
-    /// The nodes that were asked and did not answer.
-    pub(super) missing: Vec<NodeId>,
     /// For each node, those at which its name does not resolve.
     unresolved: BTreeMap<NodeId, Vec<NodeId>>,
     /// Sender, receiver and delay.
     send_delays: Vec<(NodeId, NodeId, Duration)>,
-}
-
-/// Asks all nodes.
-pub(crate) async fn collect(core: &Core) -> Delivery {
-    let mut delivery = Delivery::default();
-    delivery.add(core.place.node, report(core));
-    let ask = |node: NodeId| async move {
-        (node, core.ask_node(node, &NodeRequest::Delivery, REPORT_TIMEOUT).await)
-    };
-    let replies = join_all(others(core).into_iter().map(ask)).await;
-    for (node, reply) in replies {
-        match reply {
-            Ok(NodeReply::Delivery(report)) => delivery.add(node, report),
-            Ok(_) | Err(_) => delivery.missing.push(node),
-        }
-    }
-    delivery
 }
 
 /// This node's part.
@@ -63,7 +42,7 @@ pub(crate) fn report(core: &Core) -> DeliveryReport {
 }
 
 impl Delivery {
-    fn add(&mut self, node: NodeId, report: DeliveryReport) {
+    pub(super) fn add(&mut self, node: NodeId, report: DeliveryReport) {
         self.blocked.extend(report.blocked.into_iter().map(|to| (node.min(to), node.max(to))));
         self.stalled.extend(report.stalled);
         for peer in report.unresolved {
@@ -79,7 +58,7 @@ impl Delivery {
     }
 
     /// The blocked links. Each is listed under the end that has more of them.
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(super) fn problems(&self) -> Vec<Finding> {
         let count =
             |node: NodeId| self.blocked.iter().filter(|it| it.0 == node || it.1 == node).count();
         let mut by_node = BTreeMap::<NodeId, Vec<NodeId>>::new();
@@ -88,19 +67,22 @@ impl Delivery {
             by_node.entry(node).or_default().push(peer);
         }
         let line = |(node, peers): (NodeId, Vec<NodeId>)| {
-            format!(
+            let message = format!(
                 "node {node}: large messages do not pass between it and {}; check the MTU of the \
                  network between them",
                 list(&peers)
-            )
+            );
+            problem(Code::LinkBlocked, on_nodes(&[vec![node], peers].concat()), message)
         };
         by_node.into_iter().map(line).collect()
     }
 
     /// The names that do not resolve. That is no problem as long as their nodes are reached.
-    pub(super) fn notices(&self) -> Vec<String> {
+    pub(super) fn notices(&self) -> Vec<Finding> {
         let line = |(node, at): (&NodeId, &Vec<NodeId>)| {
-            format!("node {node}: its name does not resolve at {}; check DNS", list(at))
+            let message =
+                format!("node {node}: its name does not resolve at {}; check DNS", list(at));
+            notice(Code::NameUnresolved, on_nodes(&[*node]), message)
         };
         self.unresolved.iter().map(line).collect()
     }

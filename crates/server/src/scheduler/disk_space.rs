@@ -8,7 +8,7 @@ pub(super) mod tests;
 use anchorhold_placement::{PlacementConfig, disk_permille_max};
 
 use crate::report::NodeReport;
-use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::cluster_status::Poll;
 
 /// Bytes that a byte of rows takes on disk: 3.4 were measured, log and state engine together
 /// (docs/reference/measurements.md). A byte of a map's file takes one, because the log is bounded and a
@@ -28,7 +28,7 @@ pub(crate) struct DiskModel {
 }
 
 impl DiskModel {
-    pub(crate) fn of(survey: &Survey) -> Self {
+    pub(crate) fn of(survey: &Poll) -> Self {
         let (mut stored_bytes, mut disk_bytes) = (0_u64, 0_u64);
         for replica in survey.reports.values().flat_map(|report| report.replicas.values()) {
             if let Some(map_bytes) = replica.extension.map_bytes {

@@ -9,7 +9,7 @@ use anchorhold_placement::{
 };
 use anchorhold_proto::convert::time_to_wire;
 
-use super::cluster_status::Survey;
+use super::cluster_status::{Poll, Survey};
 use crate::config::PlacementSettings;
 
 /// What the numbers come from.
@@ -37,6 +37,9 @@ impl Explainer<'_> {
                 return format!("the region's remaining disks would be over {percent} % full");
             }
             WhyNot::QuorumLost => "quorum lost: no majority of the voters is available",
+            WhyNot::NoLeader if !self.survey.links.reached_by.is_empty() => {
+                "no node that this one reaches leads the shard"
+            }
             WhyNot::NoLeader => "an election is in progress",
             WhyNot::OperatorInFlight => "another operator is changing the shard",
             WhyNot::RegionLost => "no node of the region is up",
@@ -64,7 +67,7 @@ impl Explainer<'_> {
     /// The returning voter that will be up first, and the milliseconds until then, at least. They count
     /// from its start: only the catalog's leader knows since when it has been caught up.
     fn returning_voter(&self, shard_id: ShardId) -> Option<(u64, NodeId)> {
-        let Survey { catalog, reports, .. } = self.survey;
+        let Poll { catalog, reports, .. } = &self.survey.poll;
         let replicas = catalog.shards.get(&shard_id)?.replicas.iter();
         let returning = replicas.filter(|it| it.role == ReplicaRole::Voter).filter_map(|replica| {
             let (node, report) =

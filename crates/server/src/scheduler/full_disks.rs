@@ -10,7 +10,7 @@ use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
 use anchorhold_placement::headroom::{VOTER_LAG_BYTES_MAX, VOTER_LAG_ENTRIES_MAX};
 use anchorhold_placement::{ClusterView, DiskState, PlacementConfig, ReplicaStatus, ShardStatus};
 
-use super::cluster_status::Survey;
+use super::cluster_status::Poll;
 
 /// Time between two replicas of one node, in which the first one's space returns.
 const PAUSE_MS: u64 = 10_000;
@@ -23,7 +23,7 @@ impl FullDisks {
     /// Marks one replica of each such node as lost in the view.
     pub(super) fn mark_lost(
         &mut self,
-        survey: &Survey,
+        survey: &Poll,
         view: &mut ClusterView,
         config: &PlacementConfig,
         now: Timestamp,
@@ -46,7 +46,7 @@ impl FullDisks {
 }
 
 /// The shard whose replica on a node holds the most deleted bytes, among those that can spare it.
-fn stalest<'a>(survey: &Survey, view: &'a ClusterView, node_id: NodeId) -> Option<&'a ShardStatus> {
+fn stalest<'a>(survey: &Poll, view: &'a ClusterView, node_id: NodeId) -> Option<&'a ShardStatus> {
     let is_sound = |voter: &ReplicaStatus| {
         voter.is_live
             && voter.lag_entries <= VOTER_LAG_ENTRIES_MAX
@@ -72,6 +72,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::scheduler::cluster_status::Survey;
     use crate::scheduler::disk_space::tests::{GB, example, view};
 
     /// Node 3 is full, and has missed the deletes that emptied so many shards.

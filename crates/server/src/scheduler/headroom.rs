@@ -43,13 +43,16 @@ impl HeadroomGauges {
     }
 
     /// Sets the gauges anew if that is due.
-    pub(super) fn look(&mut self, survey: &Survey, view: &ClusterView, config: &PlacementConfig) {
+    pub(super) fn look(
+        &mut self,
+        survey: Option<&Survey>,
+        view: &ClusterView,
+        config: &PlacementConfig,
+    ) {
         let is_due = self.is_due();
         self.looks += 1;
-        if !is_due {
-            return;
-        }
-        gauge!(name::CLUSTER_HEALTH).set(match survey.health().0 {
+        let Some(survey) = survey.filter(|_| is_due) else { return };
+        gauge!(name::CLUSTER_HEALTH).set(match Health::of(&survey.findings()) {
             Health::Healthy => 0,
             Health::Degraded => 1,
             Health::Unavailable => 2,

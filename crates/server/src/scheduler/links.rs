@@ -14,19 +14,18 @@ use anchorhold_model::catalog::NodeState;
 use anchorhold_placement::words;
 use anchorhold_proto::text::to_hex;
 use anchorhold_tls::PeerTrust;
-use futures::future::{join, join_all, join3};
+use futures::future::join_all;
 use sha2::{Digest as _, Sha256};
 
 use crate::core::Core;
-use crate::protocol::{NodeReply, NodeRequest};
+use crate::protocol::NodeRequest;
 use crate::report::LinksReport;
-use crate::scheduler::cluster_status::{ShardSurvey, Survey};
-use crate::scheduler::delivery::{self, Delivery};
+use crate::report::finding::{Code, Finding, notice, on_nodes, problem};
+use crate::scheduler::cluster_status::{Poll, ShardSurvey};
+use crate::scheduler::delivery::Delivery;
 
 /// Longest wait for a silent node to answer after all.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Longest wait for a node's report, its probes included.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes of a CA's SHA-256 that are shown: CAs may have the same subject.
 const FINGERPRINT_BYTES: usize = 4;
 
@@ -38,47 +37,13 @@ pub(crate) struct Links {
     /// Nodes that sent their status, but did not answer a question about their links or their disk.
     /// No quorum may rely on them.
     pub(super) unchecked: BTreeSet<NodeId>,
+    /// Nodes that sent no status, each with another node that reaches it. From format 8 on, that one
+    /// passes the status on instead.
+    pub(super) reached_by: BTreeMap<NodeId, NodeId>,
     /// What keeps entries from arriving.
-    pub(super) delivery: Delivery,
+    pub(crate) delivery: Delivery,
     /// Of the nodes with TLS.
     trust: BTreeMap<NodeId, PeerTrust>,
-}
-
-/// A survey of the cluster with its links.
-pub(crate) async fn survey(core: &Core) -> Survey {
-    let ask = |node: NodeId| async move {
-        match core.ask_node(node, &NodeRequest::Links, REPORT_TIMEOUT).await {
-            Ok(NodeReply::Links(report)) => Some((node, report)),
-            Ok(_) | Err(_) => None,
-        }
-    };
-    let asked = join(report(core), join_all(others(core).into_iter().map(ask)));
-    let (mut survey, (own, others), delivery) =
-        join3(core.survey(), asked, delivery::collect(core)).await;
-    add_reports(&mut survey, others.into_iter().flatten().chain([(core.place.node, own)]));
-    // A leader that did not answer may know of stalled voters.
-    survey.links.unchecked.extend(&delivery.missing);
-    survey.links.cut.extend(&delivery.blocked);
-    survey.links.delivery = delivery;
-    survey
-}
-
-pub(super) fn add_reports(
-    survey: &mut Survey,
-    reports: impl IntoIterator<Item = (NodeId, LinksReport)>,
-) {
-    survey.links.unchecked.extend(survey.reports.keys());
-    for (node, report) in reports {
-        survey.links.unchecked.remove(&node);
-        for other in report.unreachable {
-            if survey.is_up(node) && survey.is_up(other) {
-                survey.links.cut.insert((node.min(other), node.max(other)));
-            }
-        }
-        if !report.chain.is_empty() {
-            survey.links.trust.insert(node, PeerTrust::new(report.chain, report.cas));
-        }
-    }
 }
 
 /// This node's links. Silent nodes are asked once more: one may just have come back.
@@ -103,16 +68,20 @@ pub(super) fn has_blocked_peer(core: &Core) -> bool {
 }
 
 /// The nodes that cut links keep from a quorum of some shard, while another voter reaches one.
-pub(super) fn unelectable(survey: &Survey, shards: &[ShardSurvey<'_>]) -> BTreeSet<NodeId> {
+pub(super) fn unelectable(
+    survey: &Poll,
+    links: &Links,
+    shards: &[ShardSurvey<'_>],
+) -> BTreeSet<NodeId> {
     let mut nodes = BTreeSet::new();
-    if survey.links.cut.is_empty() {
+    if links.cut.is_empty() {
         return nodes;
     }
     for shard in shards {
         let voters = || shard.descriptor.voters().map(|voter| voter.node_id);
         let up = || voters().filter(|node| survey.is_up(*node));
         let has_quorum = |from: NodeId| {
-            voters().count() / 2 < up().filter(|to| !survey.links.is_cut(from, *to)).count()
+            voters().count() / 2 < up().filter(|to| !links.is_cut(from, *to)).count()
         };
         if up().any(has_quorum) {
             nodes.extend(up().filter(|node| !has_quorum(*node)));
@@ -128,6 +97,17 @@ pub(super) fn others(core: &Core) -> Vec<NodeId> {
 }
 
 impl Links {
+    pub(super) fn add(&mut self, poll: &Poll, node: NodeId, report: LinksReport) {
+        for other in report.unreachable {
+            if poll.is_up(node) && poll.is_up(other) {
+                self.cut.insert((node.min(other), node.max(other)));
+            }
+        }
+        if !report.chain.is_empty() {
+            self.trust.insert(node, PeerTrust::new(report.chain, report.cas));
+        }
+    }
+
     /// Whether two nodes that both answer do not reach each other.
     pub(crate) fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
         self.cut.contains(&(one.min(other), one.max(other)))
@@ -142,40 +122,52 @@ impl Links {
     }
 
     /// The cut links, and the certificates that some node would refuse.
-    pub(crate) fn problems(&self) -> Vec<String> {
+    pub(crate) fn problems(&self) -> Vec<Finding> {
         let cut = self.cut.difference(&self.delivery.blocked).map(|(one, other)| {
-            format!(
+            let message = format!(
                 "nodes {one} and {other} cannot reach each other; check the network between them"
-            )
+            );
+            problem(Code::LinkCut, on_nodes(&[*one, *other]), message)
         });
         let mut problems = self.delivery.problems();
         problems.extend(cut);
+        problems.extend(self.unchecked.iter().map(|node| {
+            let message =
+                format!("node {node} did not answer a check of its links or disk in time");
+            problem(Code::NodeUnchecked, on_nodes(&[*node]), message)
+        }));
         // Most nodes trust the same CAs, so each set is tried once.
         for nodes in self.group_by(|trust| &trust.cas).into_values() {
             let verifier = &self.trust[&nodes[0]];
             let refused = self.trust.iter().filter(|(_, peer)| verifier.refuses(peer));
             let refused: Vec<NodeId> = refused.map(|(node, _)| *node).collect();
             if !refused.is_empty() {
-                let (nodes, refused) = (list(&nodes), list(&refused));
-                problems.push(format!(
+                let (subject, nodes, refused) = (on_nodes(&nodes), list(&nodes), list(&refused));
+                let message = format!(
                     "{nodes} would refuse a new connection of {refused}: add the CA that has signed \
                      their certificates to tls.ca_file on {nodes}"
-                ));
+                );
+                problems.push(problem(Code::CertificateUntrusted, subject, message));
             }
         }
         problems
     }
 
     /// Each node's issuer and CAs, unless all nodes have the same issuer and trust only that one.
-    pub(crate) fn notices(&self) -> Vec<String> {
+    pub(crate) fn notices(&self) -> Vec<Finding> {
         let by_cas = self.group_by(|trust| &trust.cas);
         if by_cas.len() <= 1 && by_cas.keys().all(|cas| cas.len() == 1) {
             return Vec::new();
         }
-        let notice = |((issuer, cas), nodes): ((String, Vec<String>), Vec<NodeId>)| {
-            format!("TLS of {}: issued by {issuer}; trusted CAs: {}", list(&nodes), cas.join(", "))
+        let line = |((issuer, cas), nodes): ((String, Vec<String>), Vec<NodeId>)| {
+            let message = format!(
+                "TLS of {}: issued by {issuer}; trusted CAs: {}",
+                list(&nodes),
+                cas.join(", ")
+            );
+            notice(Code::CaRotation, on_nodes(&nodes), message)
         };
-        self.group_by(names).into_iter().map(notice).collect()
+        self.group_by(names).into_iter().map(line).collect()
     }
 
     /// The names of a node's issuer and of the CAs that it trusts; empty if they are not known.

@@ -14,7 +14,7 @@ use anchorhold_placement::lifecycle::{
 use super::slow_disks::Disks;
 use crate::config::PlacementSettings;
 use crate::report::{Absent, ReplicaReport, Seen, ShardPast};
-use crate::scheduler::cluster_status::{ShardSurvey, Survey};
+use crate::scheduler::cluster_status::{Poll, ShardSurvey};
 
 /// Entries that a replica may lack and still count as caught up.
 const LAG_ENTRIES_MAX: u64 = 128;
@@ -39,7 +39,7 @@ impl ShardPast {
     }
 
     /// Notes which replica its node does not have, the first of several.
-    fn note_absent(&mut self, survey: &Survey, shard: &ShardSurvey<'_>, now: Timestamp) {
+    fn note_absent(&mut self, survey: &Poll, shard: &ShardSurvey<'_>, now: Timestamp) {
         let descriptor = &shard.descriptor;
         let is_absent = |replica: &&Replica| {
             let Some(report) = survey.reports.get(&replica.node_id) else { return false };
@@ -151,7 +151,7 @@ impl Observer {
     /// Counts a node as heard although its report is missing, if it has not been lost since its last one.
     pub(super) fn excuse_late_reports(
         &mut self,
-        survey: &Survey,
+        survey: &Poll,
         is_lost: impl Fn(NodeId) -> bool,
         now: Timestamp,
     ) {
@@ -182,7 +182,7 @@ impl Observer {
     /// Takes a look in, and says which nodes are in another state now than they were.
     pub(super) fn look(
         &mut self,
-        survey: &Survey,
+        survey: &Poll,
         now: Timestamp,
     ) -> Vec<(NodeId, NodeState, NodeState)> {
         for node_id in survey.reports.keys() {
@@ -223,13 +223,7 @@ impl Observer {
         changes
     }
 
-    fn observe(
-        &self,
-        survey: &Survey,
-        held: Held,
-        node: &NodeRecord,
-        now: Timestamp,
-    ) -> Observation {
+    fn observe(&self, survey: &Poll, held: Held, node: &NodeRecord, now: Timestamp) -> Observation {
         let heard = match node.state {
             // It may have been heard just before it was taken for dead: only an answer of now says
             // that it is back.
@@ -266,12 +260,7 @@ impl Observer {
     /// listen: silence counts from there, and a node that was silent before is not taken for heard.
     /// Of a suspect one it counts from when the catalog was told, once this node has listened for a
     /// moment: where leaders come and go, none would wait for long enough.
-    fn silent_since(
-        &self,
-        survey: &Survey,
-        node: &NodeRecord,
-        now: Timestamp,
-    ) -> Option<Timestamp> {
+    fn silent_since(&self, survey: &Poll, node: &NodeRecord, now: Timestamp) -> Option<Timestamp> {
         let began = self.began.0;
         let silent = |since: Timestamp| Timestamp(since.0.saturating_sub(self.config.suspect_ms));
         match node.state {
@@ -295,7 +284,7 @@ impl Observer {
     /// What was seen, this look included; more load of a shard than `load_max` is too much.
     pub(super) fn seen(
         &mut self,
-        survey: &Survey,
+        survey: &Poll,
         settings: &PlacementSettings,
         load_max: u64,
         now: Timestamp,
@@ -371,7 +360,7 @@ mod tests {
     use super::*;
     use crate::node::system::SystemClock;
     use crate::report::NodeReport;
-    use crate::scheduler::cluster_status::tests::{replica, survey};
+    use crate::scheduler::cluster_status::tests::{poll, replica};
 
     /// One that begins to listen now.
     fn observer() -> Observer {
@@ -387,12 +376,12 @@ mod tests {
         {
             let mut observer = observer();
             let begun = observer.now();
-            let mut look = |found: &Survey, now| {
+            let mut look = |found: &Poll, now| {
                 observer.excuse_late_reports(found, |_| is_lost, now);
                 observer.look(found, now).iter().any(|(_, _, state)| *state == NodeState::Suspect)
             };
-            assert!(!look(&survey(&[1, 2, 3]), begun));
-            assert_eq!(look(&survey(&[1, 2]), Timestamp(begun.0 + gap_ms)), expected, "{gap_ms}");
+            assert!(!look(&poll(&[1, 2, 3]), begun));
+            assert_eq!(look(&poll(&[1, 2]), Timestamp(begun.0 + gap_ms)), expected, "{gap_ms}");
         }
     }
 
@@ -407,9 +396,9 @@ mod tests {
 
     #[test]
     fn of_many_nodes_that_are_to_leave_the_one_without_a_replica_is_removed() {
-        let mut found = survey(&[]);
+        let mut found = poll(&[]);
         let record = found.catalog.nodes[&NodeId(1)].clone();
-        let report = survey(&[1]).reports.remove(&NodeId(1)).unwrap();
+        let report = poll(&[1]).reports.remove(&NodeId(1)).unwrap();
         let catalog = Arc::make_mut(&mut found.catalog);
         for node_id in (1..=200).map(NodeId) {
             let (state, wish) = (NodeState::Decommissioning, Wish::Leave);
@@ -439,7 +428,7 @@ mod tests {
     #[test]
     fn a_learner_may_lag_further_than_a_voter_and_count_as_caught_up() {
         let is_behind = |role, lag: u64| {
-            let mut found = survey(&[1, 2, 3]);
+            let mut found = poll(&[1, 2, 3]);
             let mut shard = found.catalog.shards[&ShardId(1)].clone();
             shard.replicas[2].role = role;
             for (node_id, report) in &mut found.reports {
@@ -458,9 +447,9 @@ mod tests {
 
     #[test]
     fn what_a_new_leader_of_the_catalog_finds_may_have_changed_a_moment_ago() {
-        let mut found = survey(&[]);
+        let mut found = poll(&[]);
         let nodes = [1, 2, 3].map(NodeId);
-        let add = |found: &mut Survey, shard: u64, version: u32| {
+        let add = |found: &mut Poll, shard: u64, version: u32| {
             let id = ShardId(shard);
             let founded = ShardDescriptor::found(id, KeyRange::EMPTY, DEFAULT_CLASS, &nodes);
             let epoch = Epoch { version, ..founded.epoch };
@@ -470,7 +459,7 @@ mod tests {
         let halved = Epoch::FIRST.version + 1;
         add(&mut found, 2, halved);
         let mut observer = observer();
-        let mut times = |found: &Survey, now: u64| {
+        let mut times = |found: &Poll, now: u64| {
             let settings = PlacementSettings::default();
             let seen = observer.seen(found, &settings, 100, Timestamp(now)).shards.iter();
             seen.map(|(id, past)| (id.0, past.change_time.0, past.lead_time.0)).collect::<Vec<_>>()
@@ -486,7 +475,7 @@ mod tests {
 
     #[test]
     fn a_node_that_registers_and_is_never_heard_is_given_up() {
-        let mut found = survey(&[1, 2]);
+        let mut found = poll(&[1, 2]);
         let node = found.catalog.nodes[&NodeId(3)].clone();
         let node = NodeRecord { state: NodeState::Joining, ..node };
         Arc::make_mut(&mut found.catalog).absorb(&CatalogChange::Node(node));
@@ -503,7 +492,7 @@ mod tests {
     /// A wiped node is back within a second under another id, and the one that it had is given up.
     #[test]
     fn a_node_that_was_heard_just_before_it_was_given_up_is_back_only_when_it_answers() {
-        let mut found = survey(&[1, 2, 3]);
+        let mut found = poll(&[1, 2, 3]);
         let mut observer = observer();
         assert_eq!(observer.look(&found, Timestamp(100_000)), []);
         let record = found.catalog.nodes[&NodeId(3)].clone();
@@ -518,8 +507,8 @@ mod tests {
 
     #[test]
     fn a_dead_node_is_given_up_however_often_the_catalog_gets_another_leader() {
-        let mut found = survey(&[1, 2]);
-        let set = |found: &mut Survey, state: NodeState| {
+        let mut found = poll(&[1, 2]);
+        let set = |found: &mut Poll, state: NodeState| {
             let record = found.catalog.nodes[&NodeId(3)].clone();
             // Beside a node that lives: a whole zone has a longer timer.
             let zone = found.catalog.nodes[&NodeId(1)].zone.clone();
@@ -554,8 +543,8 @@ mod tests {
     /// whole zone.
     #[test]
     fn an_old_record_does_not_hide_that_a_whole_zone_is_away() {
-        let mut found = survey(&[1, 2, 3]);
-        let set = |found: &mut Survey, node: u64, state: NodeState| {
+        let mut found = poll(&[1, 2, 3]);
+        let set = |found: &mut Poll, node: u64, state: NodeState| {
             let record = found.catalog.nodes[&NodeId(node)].clone();
             let zone = "one".to_owned();
             let change = CatalogChange::Node(NodeRecord { state, zone, ..record });
@@ -585,12 +574,12 @@ mod tests {
 
     #[test]
     fn a_replica_that_its_node_answers_without_is_absent_after_its_time() {
-        let mut found = survey(&[1, 2, 3]);
+        let mut found = poll(&[1, 2, 3]);
         let report = found.reports.get_mut(&NodeId(3)).unwrap();
         let held = report.replicas.remove(&ShardId(1)).unwrap();
         let missing = held.replica;
         let mut past = ShardPast::default();
-        let mut look = |found: &Survey, now: u64| {
+        let mut look = |found: &Poll, now: u64| {
             past.note_absent(found, &found.shards()[0], Timestamp(now));
             past
         };
@@ -604,7 +593,7 @@ mod tests {
         found.reports.insert(NodeId(3), silent);
         assert!(!look(&found, 9_100).is_absent(missing, 500));
         // Another replica under the same node is not the one that the shard knows.
-        let hold = |found: &mut Survey, replica: ReplicaReport| {
+        let hold = |found: &mut Poll, replica: ReplicaReport| {
             let replicas = &mut found.reports.get_mut(&NodeId(3)).unwrap().replicas;
             *replicas = [(replica.shard, Arc::new(replica))].into();
         };

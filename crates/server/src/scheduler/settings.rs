@@ -3,17 +3,12 @@
 //! weights of ALIKED while others have them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use anchorhold_model::NodeId;
-use anchorhold_model::catalog::NodeState;
-use futures::future::join_all;
 
 use crate::core::Core;
-use crate::protocol::{NodeReply, NodeRequest};
+use crate::report::finding::{Code, Finding, Subject, notice};
 
-/// How long a node may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(1);
 const ALIKED_WEIGHTS: &str = "aliked_weights";
 
 /// This node's settings as text, by name: releases may have different ones.
@@ -26,28 +21,27 @@ pub(crate) fn own(core: &Core) -> BTreeMap<String, String> {
 }
 
 /// A notice for each setting on which the nodes that answer disagree.
-pub(crate) async fn differences(core: &Core) -> Vec<String> {
-    let catalog = core.catalog();
-    let nodes = catalog.nodes.values().filter(|node| node.state != NodeState::Removed);
-    let others: Vec<_> =
-        nodes.map(|node| node.node_id).filter(|id| *id != core.place.node).collect();
-    let asked = others.into_iter().map(|node| async move {
-        let reply = core.ask_node(node, &NodeRequest::PlacementSettings, TIMEOUT).await;
-        let Ok(NodeReply::PlacementSettings(settings)) = reply else { return None };
-        Some((node, settings))
-    });
-    let answers = join_all(asked).await.into_iter().flatten();
+pub(super) fn differences(all: &BTreeMap<NodeId, BTreeMap<String, String>>) -> Vec<Finding> {
     let mut holders = BTreeMap::<String, BTreeMap<String, BTreeSet<NodeId>>>::new();
-    for (node, settings) in answers.chain([(core.place.node, own(core))]) {
+    for (node, settings) in all.clone() {
         for (name, value) in settings {
             holders.entry(name).or_default().entry(value).or_default().insert(node);
         }
     }
     let differing = holders.iter().filter(|(_, values)| 1 < values.len());
-    differing.map(|(name, values)| notice(name, values)).collect()
+    let notices = differing.map(|(name, values)| {
+        let setting =
+            if name == ALIKED_WEIGHTS { name.clone() } else { format!("placement.{name}") };
+        notice(
+            Code::SettingDiffers,
+            Subject { setting, ..Subject::default() },
+            describe(name, values),
+        )
+    });
+    notices.collect()
 }
 
-fn notice(name: &str, values: &BTreeMap<String, BTreeSet<NodeId>>) -> String {
+fn describe(name: &str, values: &BTreeMap<String, BTreeSet<NodeId>>) -> String {
     let values = values.iter().map(|(value, nodes)| {
         let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
         format!("{value} on {}", nodes.join(", "))

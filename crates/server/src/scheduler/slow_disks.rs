@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use anchorhold_model::{NodeId, Timestamp};
 
 use crate::config::PlacementSettings;
-use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::cluster_status::Poll;
 
 /// How many times slower than on most nodes an fsync is on a disk that counts as slow; half as many
 /// on one that did so before.
@@ -48,7 +48,7 @@ struct Pace {
 
 impl Disks {
     /// Takes in what the nodes that answered say.
-    pub(super) fn look(&mut self, survey: &Survey, settings: &PlacementSettings, now: Timestamp) {
+    pub(super) fn look(&mut self, survey: &Poll, settings: &PlacementSettings, now: Timestamp) {
         // Who misses a report is as it was.
         self.nodes.retain(|node_id, _| survey.catalog.nodes.contains_key(node_id));
         for (node_id, report) in &survey.reports {
@@ -110,20 +110,20 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scheduler::cluster_status::tests::survey;
+    use crate::scheduler::cluster_status::tests::poll;
 
     const NONE: [u64; 0] = [];
 
     /// A look each second; node 1, 2 and 3 make ten fsyncs a second that take so many milliseconds.
     struct Bench {
         disks: Disks,
-        found: Survey,
+        found: Poll,
         seconds: u64,
     }
 
     impl Bench {
         fn new() -> Self {
-            Self { disks: Disks::default(), found: survey(&[1, 2, 3]), seconds: 0 }
+            Self { disks: Disks::default(), found: poll(&[1, 2, 3]), seconds: 0 }
         }
 
         /// The nodes whose disks are slow after so many more seconds.

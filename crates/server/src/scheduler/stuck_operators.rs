@@ -10,7 +10,7 @@ use anchorhold_model::{NodeId, ReplicaRole, ShardDescriptor, ShardId, Timestamp}
 use anchorhold_storage::DiskState;
 
 use crate::report::NodeReport;
-use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::cluster_status::Poll;
 
 /// How long a switchover that copies nothing may take, in milliseconds. It is then planned anew, from the
 /// members, the nodes and the home as they are by then.
@@ -22,7 +22,7 @@ const COPY_BYTES_PER_MS_MIN: u64 = 20;
 /// Why an operator is given up; `None` if it goes on.
 pub(super) fn why_hopeless(
     record: &OperatorRecord,
-    survey: &Survey,
+    survey: &Poll,
     catalog: &CatalogState,
     now: Timestamp,
 ) -> Option<String> {
@@ -68,7 +68,7 @@ pub(super) fn why_hopeless(
 /// The extra time of an operator that copies a shard, in milliseconds. It gets that while its snapshot
 /// keeps arriving, unless the shard has lost a voter since it was planned. A copy to the paired region also
 /// gets it while it waits for the link, if the target has created the replica and all voters are up.
-fn copy_time_ms(record: &OperatorRecord, survey: &Survey, catalog: &CatalogState) -> u64 {
+fn copy_time_ms(record: &OperatorRecord, survey: &Poll, catalog: &CatalogState) -> u64 {
     let operator = &record.operator;
     let Some(shard) = catalog.shards.get(&operator.shard_id) else { return 0 };
     let replica_on = |node: NodeId| survey.reports.get(&node)?.replicas.get(&shard.shard_id);
@@ -110,7 +110,7 @@ fn only_changes_roles(record: &OperatorRecord) -> bool {
 /// catalog's leader hears both, and they may not hear each other.
 pub(super) fn broken_link(
     record: &OperatorRecord,
-    survey: &Survey,
+    survey: &Poll,
     now: Timestamp,
 ) -> Option<(NodeId, NodeId)> {
     let operator = &record.operator;
@@ -125,7 +125,7 @@ pub(super) fn broken_link(
 
 /// Whether a node is a member of an operator's shard already, by what any replica of it says: the
 /// catalog hears of that later.
-fn is_made(survey: &Survey, record: &OperatorRecord, node_id: NodeId) -> bool {
+fn is_made(survey: &Poll, record: &OperatorRecord, node_id: NodeId) -> bool {
     let reports = survey.reports.values();
     let mut held = reports.filter_map(|report| report.replicas.get(&record.operator.shard_id));
     held.any(|replica| replica.descriptor.replica_on(node_id).is_some())
@@ -139,7 +139,7 @@ fn has_joined(catalog: &CatalogState, record: &OperatorRecord) -> bool {
 }
 
 /// The members of a shard by its newest descriptor: the catalog's may lag behind those of the replicas.
-fn members(survey: &Survey, known: &ShardDescriptor) -> BTreeMap<NodeId, ReplicaRole> {
+fn members(survey: &Poll, known: &ShardDescriptor) -> BTreeMap<NodeId, ReplicaRole> {
     let held = survey.reports.values().filter_map(|report| report.replicas.get(&known.shard_id));
     let newer = held.map(|replica| &replica.descriptor).filter(|it| known.epoch < it.epoch);
     let newest = newer.max_by_key(|descriptor| descriptor.epoch).unwrap_or(known);
@@ -163,14 +163,14 @@ impl<'a> Merge<'a> {
     /// Whether some replica of the target has taken the source in: nobody can undo it then. Should it
     /// be decided just after the nodes were asked, to give the operator up does no harm: the target's
     /// log says what holds.
-    fn is_decided(&self, survey: &Survey) -> bool {
+    fn is_decided(&self, survey: &Poll) -> bool {
         let reports = survey.reports.values();
         let mut targets = reports.filter_map(|report| report.replicas.get(&self.target.shard_id));
         targets.any(|replica| replica.descriptor.supersedes(self.source))
     }
 
     /// Whether the steps leave the source with the target's members, as a merge needs.
-    fn ends_aligned(&self, survey: &Survey) -> bool {
+    fn ends_aligned(&self, survey: &Poll) -> bool {
         let mut source = members(survey, self.source);
         for step in self.steps {
             match step {
@@ -196,7 +196,7 @@ impl<'a> Merge<'a> {
 
     /// A node without whose replicas the merge cannot be made: it is silent, or has lost one of them.
     /// Replicas of the source that move away first are not needed.
-    fn missing(&self, survey: &Survey, catalog: &CatalogState) -> Option<NodeId> {
+    fn missing(&self, survey: &Poll, catalog: &CatalogState) -> Option<NodeId> {
         let is_silent = |node_id: NodeId| {
             let state = catalog.nodes.get(&node_id).map(|node| node.state);
             matches!(state, None | Some(NodeState::Suspect | NodeState::Down | NodeState::Removed))
@@ -226,14 +226,14 @@ mod tests {
     use anchorhold_model::{Epoch, Key, KeyRange};
 
     use super::*;
-    use crate::scheduler::cluster_status::tests::{replica, survey};
+    use crate::scheduler::cluster_status::tests::{poll, replica};
 
     const SOURCE: ShardId = ShardId(1);
     const TARGET: ShardId = ShardId(2);
 
     /// Two neighbours on the same three nodes, the right one about to become part of the left one.
-    fn merging(steps: Vec<Step>) -> (Survey, OperatorRecord) {
-        let mut found = survey(&[1, 2, 3]);
+    fn merging(steps: Vec<Step>) -> (Poll, OperatorRecord) {
+        let mut found = poll(&[1, 2, 3]);
         let range = KeyRange { start: Key(1), end: Some(Key(5)) };
         let nodes = [1, 2, 3].map(NodeId);
         let target = ShardDescriptor::found(TARGET, range, DEFAULT_CLASS, &nodes);
@@ -253,13 +253,13 @@ mod tests {
         (found, OperatorRecord { number: 1, operator, start_time, deadline })
     }
 
-    fn set_state(found: &mut Survey, node: u64, state: NodeState) {
+    fn set_state(found: &mut Poll, node: u64, state: NodeState) {
         let record = found.catalog.nodes[&NodeId(node)].clone();
         let change = CatalogChange::Node(anchorhold_model::catalog::NodeRecord { state, ..record });
         Arc::make_mut(&mut found.catalog).absorb(&change);
     }
 
-    fn is_given_up(found: &Survey, record: &OperatorRecord, now: u64) -> bool {
+    fn is_given_up(found: &Poll, record: &OperatorRecord, now: u64) -> bool {
         why_hopeless(record, found, &found.catalog, Timestamp(now)).is_some()
     }
 
@@ -290,7 +290,7 @@ mod tests {
         const HOUR_MS: u64 = 3_600_000;
         let (mut found, record) = growing();
         let shard = found.catalog.shards[&TARGET].clone();
-        let report = |found: &mut Survey, node: u64, has_recent_chunk: bool| {
+        let report = |found: &mut Poll, node: u64, has_recent_chunk: bool| {
             let mut held = replica(&shard, node, node == 1);
             (held.bytes, held.extension.has_recent_chunk) = (1 << 30, has_recent_chunk);
             found.reports.get_mut(&NodeId(node)).unwrap().replicas.insert(TARGET, Arc::new(held));
@@ -348,7 +348,7 @@ mod tests {
     }
 
     /// Lets node 1 lead a shard on these nodes.
-    fn lead(found: &mut Survey, nodes: &[NodeId]) -> ShardDescriptor {
+    fn lead(found: &mut Poll, nodes: &[NodeId]) -> ShardDescriptor {
         let range = KeyRange { start: Key(1), end: Some(Key(5)) };
         let shard = ShardDescriptor::found(TARGET, range, DEFAULT_CLASS, nodes);
         let report = found.reports.get_mut(&NodeId(1)).unwrap();
@@ -357,8 +357,8 @@ mod tests {
     }
 
     /// A shard on nodes 1 and 2 that is to get a replica on node 3.
-    fn growing() -> (Survey, OperatorRecord) {
-        let mut found = survey(&[1, 2, 3]);
+    fn growing() -> (Poll, OperatorRecord) {
+        let mut found = poll(&[1, 2, 3]);
         let shard = lead(&mut found, &[1, 2].map(NodeId));
         Arc::make_mut(&mut found.catalog).absorb(&CatalogChange::Shard(shard));
         let operator = Operator {

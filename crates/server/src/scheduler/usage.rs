@@ -9,7 +9,7 @@ use std::fmt::Write as _;
 
 use anchorhold_model::{AccountNumber, KeyRange, ShardId};
 
-use super::cluster_status::Survey;
+use super::cluster_status::Poll;
 use crate::core::Core;
 use crate::core::quota::Usage;
 use crate::telemetry::name;
@@ -26,7 +26,7 @@ pub(crate) struct Reported {
 }
 
 /// The usage of every account, each shard by its most advanced replica.
-pub(crate) fn by_account(survey: &Survey) -> BTreeMap<AccountNumber, Reported> {
+pub(crate) fn by_account(survey: &Poll) -> BTreeMap<AccountNumber, Reported> {
     let mut accounts = BTreeMap::<AccountNumber, Reported>::new();
     for shard in survey.shards().iter().filter(|shard| !shard.descriptor.range.is_empty()) {
         let account = accounts.entry(shard.descriptor.range.start.account()).or_default();
@@ -47,7 +47,7 @@ pub(crate) async fn metrics(core: &Core) -> String {
     if !core.host.catalog_replica().is_leader() {
         return String::new();
     }
-    let survey = core.survey().await;
+    let survey = core.poll().await;
     let accounts = by_account(&survey);
     let largest = |figure: fn(Usage) -> u64| {
         largest(accounts.iter().map(|(account, it)| (*account, figure(it.usage))).collect())

@@ -9,9 +9,9 @@ use anchorhold_placement::{
 
 use crate::config::PlacementSettings;
 use crate::report::{NodeReport, ReplicaReport, Seen, ShardPast};
-use crate::scheduler::cluster_status::{ShardSurvey, Survey};
+use crate::scheduler::cluster_status::{Poll, ShardSurvey, Survey};
 use crate::scheduler::disk_space::DiskModel;
-use crate::scheduler::links;
+use crate::scheduler::links::{self, Links};
 
 /// What the planner knows; `seen` is what was seen over time.
 pub fn cluster_view(
@@ -20,12 +20,13 @@ pub fn cluster_view(
     settings: &PlacementSettings,
     seen: &Seen,
 ) -> ClusterView {
-    view_with(survey, catalog, settings, seen, DiskModel::of(survey))
+    view_with(survey, &survey.links, catalog, settings, seen, DiskModel::of(survey))
 }
 
-/// The same with a given model of the disks.
-pub(super) fn view_with(
-    survey: &Survey,
+/// The same with given links and a given model of the disks.
+pub(crate) fn view_with(
+    survey: &Poll,
+    links: &Links,
     catalog: &CatalogState,
     settings: &PlacementSettings,
     seen: &Seen,
@@ -42,7 +43,7 @@ pub(super) fn view_with(
         });
     }
     let shards = survey.shards();
-    let unelectable = links::unelectable(survey, &shards);
+    let unelectable = links::unelectable(survey, links, &shards);
     for node in catalog.nodes.values() {
         let report = survey.reports.get(&node.node_id);
         let capacity_bytes = report.map_or(0, |report| disks.capacity_bytes(report, &config));

@@ -524,6 +524,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
         Ok(
             NodeReply::Status(_)
             | NodeReply::ExtendedStatus(..)
+            | NodeReply::StatusWithFindings(..)
             | NodeReply::BallastReleased(_)
             | NodeReply::Operated(_)
             | NodeReply::Digested(_)

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use super::fetch;
 use super::key_store::KeyStore;
 use super::signing_key::SigningKey;
-use crate::report::issuer_fetch_failure;
+use crate::report::finding::{self, Code, Finding, Severity, on_issuer};
 use crate::telemetry::name;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -40,13 +40,6 @@ pub(crate) struct KeySets {
     clock: Arc<dyn Clock>,
     sets: Mutex<BTreeMap<(String, String), Arc<KeySet>>>,
     pub(crate) store: Arc<KeyStore>,
-}
-
-/// An issuer whose last fetch has failed.
-pub(crate) struct FetchFailure {
-    pub(crate) message: String,
-    /// Whether the node has none of its keys, and has had to reject a token for that.
-    pub(crate) locks_out: bool,
 }
 
 /// The keys of one issuer.
@@ -78,7 +71,7 @@ impl KeySets {
     }
 
     /// The issuers whose keys this node cannot fetch.
-    pub(crate) fn failures(&self) -> Vec<FetchFailure> {
+    pub(crate) fn failures(&self) -> Vec<Finding> {
         self.sets.lock().values().filter_map(|set| set.failure()).collect()
     }
 
@@ -260,15 +253,18 @@ impl KeySet {
         });
     }
 
-    fn failure(&self) -> Option<FetchFailure> {
+    fn failure(&self) -> Option<Finding> {
         let keys = self.keys();
         let (error, has_none) = (keys.error.as_ref()?, keys.keys.is_empty());
-        let what = issuer_fetch_failure(&self.issuer.url, &self.issuer.audience);
+        let (url, audience) = (&self.issuer.url, &self.issuer.audience);
         let effect = if has_none { "its tokens are rejected" } else { "the last ones stay in use" };
-        Some(FetchFailure {
-            message: format!("{what}, so {effect}: {error}"),
-            locks_out: has_none && self.has_rejected.load(Ordering::Relaxed),
-        })
+        // Before format 8, `finding::from_sentences` relies on these words.
+        let message = format!(
+            "cannot fetch the signing keys of issuer {url} (audience {audience}), so {effect}: {error}"
+        );
+        let locks_out = has_none && self.has_rejected.load(Ordering::Relaxed);
+        let severity = if locks_out { Severity::Degraded } else { Severity::Notice };
+        Some(finding::new(severity, Code::IssuerUnavailable, on_issuer(url, audience), message))
     }
 
     fn record(&self, fetched: Result<Vec<SigningKey>, String>) {

@@ -53,7 +53,7 @@ pub(crate) async fn read_all(cluster: &Cluster, node: usize, key: &str, ids: &[S
 
 /// The nodes that hold replicas, by every shard's present descriptor.
 async fn holders(cluster: &Cluster, at: usize) -> Vec<BTreeSet<NodeId>> {
-    let survey = cluster.nodes[at].as_ref().unwrap().core().survey().await;
+    let survey = cluster.nodes[at].as_ref().unwrap().core().poll().await;
     let shards = survey.shards();
     let nodes = |shard: &ShardSurvey<'_>| {
         shard.descriptor.replicas.iter().map(|replica| replica.node_id).collect()
@@ -221,7 +221,7 @@ async fn replicas_that_may_have_forgotten_votes_are_built_again_on_the_only_node
     cluster.restart(2).await;
     let core = Arc::clone(cluster.nodes[0].as_ref().unwrap().core());
     eventually("each shard has another replica on the node that was hit", || async {
-        let survey = core.survey().await;
+        let survey = core.poll().await;
         let shards = survey.shards();
         let is_new = |shard: &ShardSurvey<'_>| {
             let old = before[&shard.descriptor.shard_id].replica_on(hit).unwrap().replica_id;
@@ -329,7 +329,7 @@ async fn a_replica_whose_files_are_gone_is_built_again_on_its_node() {
     }
     cluster.restart(2).await;
     eventually("the shard has another replica on the node", || async {
-        let survey = core.survey().await;
+        let survey = core.poll().await;
         let shards = survey.shards();
         let shard = shards.iter().find(|shard| shard.descriptor.shard_id == shard_id)?;
         let now = shard.descriptor.replica_on(hit)?;
@@ -391,7 +391,7 @@ async fn a_node_whose_state_and_one_snapshot_file_are_damaged_starts_and_is_whol
     assert_eq!(host.broken_replicas()[0].descriptor.shard_id, largest);
     drop(host);
     eventually("the shard has another replica on the node", || async {
-        let survey = core.survey().await;
+        let survey = core.poll().await;
         let shards = survey.shards();
         let shard = shards.iter().find(|shard| shard.descriptor.shard_id == largest)?;
         let now = shard.descriptor.replica_on(hit)?;
@@ -442,7 +442,7 @@ async fn a_split_s_child_that_nothing_on_its_node_can_make_again_is_replaced_at_
     files_of(child).into_iter().for_each(|path| std::fs::remove_file(path).unwrap());
     cluster.restart(2).await;
     eventually("the child has another replica on the node", || async {
-        let survey = core.survey().await;
+        let survey = core.poll().await;
         let shards = survey.shards();
         let shard = shards.iter().find(|shard| shard.descriptor.shard_id == child)?;
         let now = shard.descriptor.replica_on(hit)?;
@@ -625,7 +625,7 @@ async fn a_catalog_leader_that_ends_at_any_moment_leaves_nothing_half_done() {
     })
     .await;
     eventually("every shard has its voters and no one else", || async {
-        let survey = core.survey().await;
+        let survey = core.poll().await;
         let shards = survey.shards();
         let is_whole = |shard: &ShardSurvey<'_>| {
             shard.descriptor.replicas.len() == 3

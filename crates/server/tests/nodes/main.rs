@@ -56,6 +56,7 @@ mod splitting;
 mod stalled_clients;
 mod stock_clients;
 mod subjects;
+mod survey;
 mod switchover;
 mod tokens;
 mod taking_over;

@@ -370,8 +370,8 @@ async fn a_restart_keeps_the_keys_of_an_issuer_that_is_down_but_no_withdrawn_one
     eventually("the stored key works", || async { cluster.who(0, &valid).await.ok() }).await;
     assert_eq!(cluster.who(0, &withdrawn).await, Err(Reason::IssuerUnavailable));
     eventually("the node warns", || async {
-        let warnings = cluster.nodes[0].as_ref().unwrap().core().report().tls.warnings;
-        warnings.iter().any(|it| it.contains("the last ones stay in use")).then_some(())
+        let warnings = cluster.nodes[0].as_ref().unwrap().core().report().findings;
+        warnings.iter().any(|it| it.message.contains("the last ones stay in use")).then_some(())
     })
     .await;
     cluster.wait_healthy().await;

@@ -8,7 +8,7 @@ use crate::healing::write;
 /// Waits until node 0 knows of every node what that one says of itself.
 async fn wait_until_known(cluster: &Cluster) {
     eventually("what node 0 hears of each node is what that one says of itself", || async {
-        let survey = cluster.nodes[0].as_ref().unwrap().core().survey().await;
+        let survey = cluster.nodes[0].as_ref().unwrap().core().poll().await;
         let knows = |node: &Running| {
             let own = node.core().report();
             let heard = survey.reports.get(&node.id());
@@ -42,7 +42,7 @@ async fn a_node_whose_files_take_long_to_count_says_how_it_is_all_the_same() {
     *cluster.slow_disk.lock() = Some(cluster.dir(1).to_owned());
     let core = Arc::clone(cluster.nodes[0].as_ref().unwrap().core());
     eventually("all nodes are heard", || async {
-        let survey = core.survey().await;
+        let survey = core.poll().await;
         (survey.reports.len() == 3).then_some(())
     })
     .await;

@@ -170,7 +170,7 @@ async fn replicas_are_compared_without_the_nodes_that_have_none() {
         let compared = tokio::select! {
             // Whatever else asks all nodes has begun later, and ends later.
             biased;
-            _ = leader.survey() => return None,
+            _ = leader.poll() => return None,
             compared = leader.compare_replicas(shard.shard_id, u64::MAX, BUDGET) => compared,
         };
         compared.ok().filter(Comparison::is_equal)

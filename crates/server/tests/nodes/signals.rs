@@ -74,7 +74,7 @@ async fn a_cut_link_and_a_drained_node_put_the_quorum_at_risk() {
             .unwrap();
     }
     reports(&cluster, 0, "nodes n2 and n3 cannot reach each other").await;
-    reports(&cluster, 1, "node n3 in zone zone-2 does not answer").await;
+    reports(&cluster, 1, "nodes n2 and n3 cannot reach each other").await;
     at_risk_without(&cluster, ids[0], 2).await;
     let headroom =
         cluster.placement(0).get_headroom(admin_v1::GetHeadroomRequest {}).await.unwrap();

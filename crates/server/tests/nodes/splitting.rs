@@ -31,7 +31,7 @@ pub(crate) fn core(cluster: &Cluster, node: usize) -> Arc<Core> {
 
 /// Every shard with its epoch and its anchors as its leader counts them; nothing without a leader.
 pub(crate) async fn shards(core: &Arc<Core>) -> Option<Vec<(ShardId, Epoch, u64)>> {
-    let survey = core.survey().await;
+    let survey = core.poll().await;
     let shards = survey.shards();
     let each = shards.iter().map(|shard| {
         let (_, leader) = shard.leader?;
@@ -115,7 +115,7 @@ async fn every_node_hears_how_many_bytes_of_a_replica_are_maps() {
     for node in 0..3 {
         let core = core(&cluster, node);
         eventually("three replicas report both maps", || async {
-            let survey = core.survey().await;
+            let survey = core.poll().await;
             let replicas = survey.reports.values().flat_map(|report| report.replicas.values());
             let count = replicas.filter(|it| it.extension.map_bytes == Some(100_000)).count();
             (count == 3).then_some(())

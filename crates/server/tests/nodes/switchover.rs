@@ -35,7 +35,7 @@ async fn served_by(
     region: &str,
 ) -> BTreeSet<(ShardId, ReplicaId)> {
     eventually(&format!("{region} serves all shards"), || async {
-        let survey = core.survey().await;
+        let survey = core.poll().await;
         let is_home = |node_id: NodeId| survey.catalog.nodes[&node_id].region == region;
         let mut replicas = BTreeSet::new();
         for shard in survey.shards() {

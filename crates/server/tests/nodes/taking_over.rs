@@ -28,7 +28,7 @@ pub(crate) fn patient(config: &mut NodeConfig) {
 
 /// Who has replicas of the shard, all of which vote, and who leads it.
 async fn members(core: &Arc<Core>, shard: ShardId) -> Option<(Vec<NodeId>, NodeId)> {
-    let survey = core.survey().await;
+    let survey = core.poll().await;
     let shards = survey.shards();
     let found = shards.iter().find(|one| one.descriptor.shard_id == shard)?;
     let is_settled = found.descriptor.voters().count() == found.descriptor.replicas.len();

@@ -79,7 +79,7 @@ fn endpoint(address: SocketAddr) -> Endpoint {
 
 async fn wait_until_all_hear_all(cluster: &Cluster) {
     for node in cluster.nodes.iter().flatten() {
-        let hears_all = || async { (node.core().survey().await.reports.len() == 3).then_some(()) };
+        let hears_all = || async { (node.core().poll().await.reports.len() == 3).then_some(()) };
         eventually("a node hears all", hears_all).await;
     }
 }
@@ -279,9 +279,9 @@ async fn a_cluster_moves_to_tls_keeps_strangers_out_and_changes_its_ca() {
     // A bad file is a warning on a running node, and keeps another from starting.
     std::fs::write(files.0.path().join("key"), "").unwrap();
     eventually("the warning reaches another node", || async {
-        let survey = node(&cluster, 0).core().survey().await;
-        let warnings = &survey.reports.get(&node(&cluster, 1).id())?.tls.warnings;
-        warnings.iter().any(|line| line.contains("cannot be reloaded")).then_some(())
+        let survey = node(&cluster, 0).core().poll().await;
+        let warnings = &survey.reports.get(&node(&cluster, 1).id())?.findings;
+        warnings.iter().any(|it| it.message.contains("cannot be reloaded")).then_some(())
     })
     .await;
     let refused = cluster.try_restart(2, |config| config.tls = files.config(TlsMode::Required));

@@ -113,6 +113,11 @@ impl FileSystem for RealFs {
         Ok(usable_bytes(bytes, found.f_files, found.f_favail))
     }
 
+    fn space_ignoring_inodes(&self, dir: &Path) -> io::Result<u64> {
+        let found = rustix::fs::statvfs(dir)?;
+        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
         Ok(Box::new(RealLock::take(path)?))
     }

@@ -215,7 +215,7 @@ async fn list(
 ) -> Result<wire::ListAccountsResponse, Failure> {
     // What a list lacks is taken for not there.
     call.core.catch_up_with_catalog(&call.deadline).await?;
-    let survey = call.core.survey().await;
+    let survey = call.core.poll().await;
     let (usage, catalog) = (usage::by_account(&survey), survey.catalog);
     let query = QueryHash::of("ListAccounts", 0, &[]);
     let after = PageToken::decode(&request.page_token, query)?;

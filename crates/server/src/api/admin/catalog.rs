@@ -126,7 +126,7 @@ async fn unconfirmed_nodes(call: &Call) -> Result<Vec<NodeId>, Failure> {
     };
     let until = call.core.deadline(APPLIED_TIMEOUT.min(call.deadline.remaining() / 2));
     loop {
-        let survey = call.core.survey().await;
+        let survey = call.core.poll().await;
         if survey.reports.values().all(has_applied) || until.has_passed() {
             let nodes = survey.catalog.nodes.values().filter(|it| it.state != NodeState::Removed);
             let is_unconfirmed = |node: &NodeId| !survey.reports.get(node).is_some_and(has_applied);

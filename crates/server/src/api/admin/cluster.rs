@@ -23,17 +23,17 @@ use anchorhold_proto::{Failure, PageToken, QueryHash, Reason, v1};
 use anchorhold_storage::DiskState;
 use futures::future::join;
 
-use super::{debug, finalize};
+use super::{debug, finalize, findings};
 use crate::api::middleware::audit_target::copy;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
 use crate::auth::{AdminRole, Caller, Grant};
 use crate::core::regions::nodes_in;
 use crate::protocol::{NoDigest, NodeReply, NodeRequest};
+use crate::report::finding::{Finding, to_sentences};
 use crate::report::{NodeReport, ReplicaReport};
 use crate::scheduler::cluster_status::{Availability, Health, ShardSurvey, Survey};
 use crate::scheduler::last_sync::{self, Copies};
-use crate::scheduler::{links, settings};
 
 /// The service.
 #[derive(Clone)]
@@ -48,8 +48,6 @@ impl Cluster {
     }
 }
 
-/// Notices in a status, at most.
-const NOTICES_MAX: usize = 32;
 /// The packages that a node serves.
 const API_VERSIONS: [&str; 2] = ["anchorhold.v1", "anchorhold.admin.v1"];
 
@@ -85,20 +83,19 @@ async fn get_cluster_status(
     call: Call,
     _: wire::GetClusterStatusRequest,
 ) -> Result<wire::GetClusterStatusResponse, Failure> {
-    let (survey, differences) =
-        join(links::survey(&call.core), settings::differences(&call.core)).await;
-    let mut status = status(&call, &survey);
-    status.notices.extend(differences);
-    Ok(status)
+    Ok(status(&call, &findings::survey_now(&call).await))
 }
 
 async fn list_nodes(
     call: Call,
     _: wire::ListNodesRequest,
 ) -> Result<wire::ListNodesResponse, Failure> {
-    let survey = links::survey(&call.core).await;
+    let survey = findings::survey_without_quorum(&call).await;
     let now = call.core.clock.wall();
-    let nodes = survey.nodes().map(|record| node(&survey, record, now));
+    let (found, leaders) = (survey.findings(), leader_counts(&survey));
+    let nodes = survey.nodes().map(|record| {
+        node(&survey, &found, record, leaders.get(&record.node_id).copied().unwrap_or(0), now)
+    });
     Ok(wire::ListNodesResponse { nodes: nodes.collect() })
 }
 
@@ -106,15 +103,15 @@ async fn list_zones(
     call: Call,
     _: wire::ListZonesRequest,
 ) -> Result<wire::ListZonesResponse, Failure> {
-    Ok(wire::ListZonesResponse { zones: zones(&links::survey(&call.core).await) })
+    Ok(wire::ListZonesResponse { zones: zones(&findings::survey(&call).await?) })
 }
 
 async fn list_shards_with_sync_times(
     call: Call,
     request: wire::ListShardsRequest,
 ) -> Result<wire::ListShardsResponse, Failure> {
-    let (survey, copies) = join(call.core.survey(), copies(&call)).await;
-    let mut listed = list_shards(&survey, &request)?;
+    let (survey, copies) = join(findings::survey(&call), copies(&call)).await;
+    let mut listed = list_shards(&survey?, &request)?;
     listed.shards.iter_mut().for_each(|shard| add_sync_times(shard, &copies));
     Ok(listed)
 }
@@ -132,8 +129,9 @@ async fn who_am_i(call: Call, _: wire::WhoAmIRequest) -> Result<wire::WhoAmIResp
 
 fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
     let core = &call.core;
-    let (health, problems) = survey.health();
-    let misplaced = core.host.misplaced();
+    let found = survey.findings();
+    let findings = [findings::problems(&found), findings::notices(&found)].concat();
+    let (problems, notices) = to_sentences(&findings);
     let catalog = survey.catalog_shard();
     let mut shards = survey.shards();
     let sum = |figure: fn(&ReplicaReport) -> u64| {
@@ -142,32 +140,27 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
     };
     let (anchors, bytes) = (sum(|replica| replica.anchors), sum(|replica| replica.bytes));
     let zones = zones(survey);
-    let leader = leader_id(survey.availability(&catalog));
+    let leader = survey.leader(&catalog).map_or(0, |node| node.0);
     shards.push(catalog);
     let those =
         |meant| count(shards.iter().filter(|one| survey.availability(one) == meant).count());
     let (without_quorum, electing) =
         (those(Availability::QuorumLost), those(Availability::Electing));
     let drained = survey.nodes().filter(|node| node.wish == Wish::Drain);
-    let health = match health {
-        Health::Healthy if misplaced.is_none() => wire::Health::Healthy,
-        Health::Healthy | Health::Degraded => wire::Health::Degraded,
+    let health = match Health::of(&found) {
+        Health::Healthy => wire::Health::Healthy,
+        Health::Degraded => wire::Health::Degraded,
         Health::Unavailable => wire::Health::Unavailable,
     };
     let identity = core.host.identity();
-    let finalized = core.host.protocol().is_finalized();
-    let mut notices = survey.notices();
-    if !finalized {
-        notices.insert(0, finalize::NOTICE.to_owned());
-        notices.truncate(NOTICES_MAX);
-    }
     wire::GetClusterStatusResponse {
-        finalized,
+        finalized: core.host.protocol().is_finalized(),
         data_format: core.host.protocol().format(),
         cluster_id: uuid_text(identity.cluster_id),
         cluster_epoch: u32::from(survey.catalog.cluster_epoch().max(identity.cluster_epoch)),
         health: health.into(),
-        problems: misplaced.into_iter().chain(problems).collect(),
+        problems,
+        findings,
         nodes: count(survey.nodes().count()),
         nodes_up: count(survey.nodes().filter(|node| survey.is_up(node.node_id)).count()),
         zones: count(zones.len()),
@@ -178,7 +171,7 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
         shards_electing: electing,
         drained_node_ids: drained.map(|node| node.node_id.0).collect(),
         notices,
-        shards_degraded: count(shards.iter().filter(|shard| shard.degraded).count()),
+        shards_degraded: count(shards.iter().filter(|shard| survey.is_degraded(shard)).count()),
         accounts: count(survey.catalog.accounts.len()),
         anchors,
         bytes,
@@ -189,18 +182,24 @@ fn status(call: &Call, survey: &Survey) -> wire::GetClusterStatusResponse {
     }
 }
 
-/// The leader's node id on the wire: 0 for none.
-fn leader_id(availability: Availability) -> u64 {
-    match availability {
-        Availability::Led(node) => node.0,
-        Availability::Electing | Availability::QuorumLost => 0,
+/// How many shards each node leads, as the list of shards has it.
+fn leader_counts(survey: &Survey) -> BTreeMap<NodeId, u32> {
+    let (shards, mut counts) = (survey.shards().into_iter(), BTreeMap::new());
+    for leader in shards.chain([survey.catalog_shard()]).filter_map(|it| survey.leader(&it)) {
+        *counts.entry(leader).or_default() += 1;
     }
+    counts
 }
 
-fn node(survey: &Survey, record: &NodeRecord, now: anchorhold_model::Timestamp) -> wire::Node {
+fn node(
+    survey: &Survey,
+    found: &[Finding],
+    record: &NodeRecord,
+    leaders: u32,
+    now: anchorhold_model::Timestamp,
+) -> wire::Node {
     let report = survey.reports.get(&record.node_id);
     let replicas = || report.into_iter().flat_map(|report| report.replicas.values());
-    let leaders = replicas().filter(|replica| replica.leads).count();
     let own = report.into_iter().flat_map(|report| &report.troubles).map(|one| trouble(*one));
     // That a disk is slow beside the others' only they can tell.
     let is_slow = survey.seen().is_some_and(|seen| seen.slow_disks.contains_key(&record.node_id));
@@ -218,7 +217,8 @@ fn node(survey: &Survey, record: &NodeRecord, now: anchorhold_model::Timestamp) 
         client_address: record.client_address.clone(),
         peer_address: record.peer_address.clone(),
         version: record.version.clone(),
-        leaders: count(leaders),
+        leaders,
+        findings: findings::of_node(found, record.node_id),
         replicas: count(replicas().count()),
         anchors: replicas().map(|replica| replica.anchors).sum(),
         disk_bytes_used: report.map_or(0, |report| report.disk_bytes),
@@ -321,6 +321,7 @@ pub(super) fn node_state(state: NodeState, answers: bool) -> wire::NodeState {
 }
 
 fn zones(survey: &Survey) -> Vec<wire::Zone> {
+    let leaders = leader_counts(survey);
     let mut zones: BTreeMap<(String, String), wire::Zone> = BTreeMap::new();
     for record in survey.nodes() {
         let zone = zones.entry((record.region.clone(), record.zone.clone())).or_insert_with(|| {
@@ -332,10 +333,10 @@ fn zones(survey: &Survey) -> Vec<wire::Zone> {
             }
         });
         zone.nodes += 1;
+        zone.leaders += leaders.get(&record.node_id).unwrap_or(&0);
         if let Some(report) = survey.reports.get(&record.node_id) {
             zone.nodes_up += 1;
             zone.replicas += count(report.replicas.len());
-            zone.leaders += count(report.replicas.values().filter(|r| r.leads).count());
         }
     }
     zones.into_values().collect()
@@ -369,11 +370,11 @@ fn list_shards(
     } else {
         KeyRange::of_account(AccountNumber(request.account))
     };
-    let mut all = survey.shards();
+    let (mut all, found) = (survey.shards(), survey.findings());
     all.retain(|shard| shard.descriptor.range.overlaps(&meant));
     let mut shards: Vec<wire::Shard> = Vec::new();
     if after.is_none() && request.account == 0 {
-        shards.push(shard(survey, &survey.catalog_shard()));
+        shards.push(shard(survey, &found, &survey.catalog_shard()));
     }
     let rest =
         all.iter().filter(|one| after.is_none_or(|after| after < one.descriptor.range.start));
@@ -386,14 +387,14 @@ fn list_shards(
             is_more = true;
             break;
         }
-        shards.push(shard(survey, one));
+        shards.push(shard(survey, &found, one));
         last = Some(one.descriptor.range.start);
     }
     let next = last.filter(|_| is_more).map(|last| PageToken { after: last.0 }.encode(query));
     Ok(wire::ListShardsResponse { shards, next_page_token: next.unwrap_or_default() })
 }
 
-fn shard(cluster: &Survey, survey: &ShardSurvey<'_>) -> wire::Shard {
+fn shard(cluster: &Survey, found: &[Finding], survey: &ShardSurvey<'_>) -> wire::Shard {
     let (catalog, availability) = (&cluster.catalog, cluster.availability(survey));
     let descriptor = &survey.descriptor;
     let best = survey
@@ -422,13 +423,14 @@ fn shard(cluster: &Survey, survey: &ShardSurvey<'_>) -> wire::Shard {
         range: (!is_catalog).then(|| range_to_wire(&descriptor.range)),
         epoch: Some(epoch_to_wire(descriptor.epoch)),
         placement_class: class.map(|class| class.name.clone()).unwrap_or_default(),
-        leader_node_id: leader_id(availability),
+        leader_node_id: cluster.leader(survey).map_or(0, |node| node.0),
         term: survey.leader.map_or(0, |(_, replica)| replica.term),
         revision: best.map_or(0, |replica| replica.revision),
         anchors: best.map_or(0, |replica| replica.anchors),
         bytes: best.map_or(0, |replica| replica.bytes),
         replicas: replicas.collect(),
-        degraded: survey.degraded,
+        degraded: cluster.is_degraded(survey),
+        findings: findings::of_shard(found, descriptor.shard_id),
         quorum_lost: availability == Availability::QuorumLost,
     }
 }
@@ -562,7 +564,7 @@ mod tests {
     #[test]
     fn a_replica_is_listed_with_the_term_in_which_it_leads() {
         let found = survey(&[1, 2]);
-        let listed = shard(&found, &found.shards()[0]);
+        let listed = shard(&found, &[], &found.shards()[0]);
         let terms: Vec<u64> = listed.replicas.iter().map(|one| one.leading_term).collect();
         assert_eq!(terms, [listed.term, 0, 0]);
         assert_ne!(listed.term, 0);

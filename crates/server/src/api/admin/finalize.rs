@@ -10,10 +10,6 @@ use crate::api::middleware::Call;
 use crate::core::Core;
 use crate::data_format::DATA_FORMAT;
 
-/// What `cluster status` says until the upgrade is finalized.
-pub(super) const NOTICE: &str = "the upgrade is not finalized, so nodes can still be rolled back; \
-    once all run the new release, `anchorhold cluster finalize` enables its new features";
-
 /// Refuses a feature that would store or send what releases before `format` cannot read.
 ///
 /// # Errors

@@ -21,15 +21,16 @@ use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
 use super::catalog::propose;
 use super::cluster::node_state;
-use super::require_finalized;
+use super::{findings, require_finalized};
 use crate::api::middleware::audit_target::{self, copy};
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
 use crate::scheduler::cluster_status::Survey;
 use crate::scheduler::disk_space::DiskModel;
 use crate::scheduler::explain::Explainer;
-use crate::scheduler::view::{cluster_view, led_by};
-use crate::scheduler::{disk_probe, headroom, lost_nodes};
+use crate::scheduler::links::Links;
+use crate::scheduler::view::{cluster_view, led_by, view_with};
+use crate::scheduler::{headroom, lost_nodes};
 
 /// Nodes that an answer about a shard names, at most.
 const STANDINGS_MAX: usize = 100;
@@ -149,20 +150,22 @@ async fn decommission_node(
     Ok(wire::DecommissionNodeResponse {})
 }
 
-/// The cluster as the planner would see it now.
+/// Where the replicas and leaders are, for calls that give no verdict.
 async fn look(call: &Call) -> ClusterView {
-    view_of(call, &call.core.survey().await)
+    let (core, poll) = (&call.core, call.core.poll().await);
+    let (seen, disks) = (poll.seen().cloned().unwrap_or_default(), DiskModel::of(&poll));
+    view_with(&poll, &Links::default(), &core.catalog(), &core.placement, &seen, disks)
 }
 
 /// The same, with a shard that the catalog here may not show yet.
 async fn look_at(call: &Call, shard_id: u64) -> Result<ClusterView, Failure> {
-    Ok(view_of(call, &survey_with(call, shard_id).await?))
+    wait_for_shard(call, shard_id).await?;
+    Ok(look(call).await)
 }
 
-async fn survey_with(call: &Call, shard_id: u64) -> Result<Survey, Failure> {
+async fn wait_for_shard(call: &Call, shard_id: u64) -> Result<(), Failure> {
     let is_there = |catalog: &CatalogState| catalog.shards.contains_key(&ShardId(shard_id));
-    call.core.catalog_with(is_there, &call.deadline).await?;
-    Ok(call.core.survey().await)
+    call.core.catalog_with(is_there, &call.deadline).await.map(drop)
 }
 
 fn explainer<'a>(
@@ -190,7 +193,7 @@ async fn explain_node(
     let node = catalog.nodes.get(&node_id);
     let node = node
         .ok_or_else(|| Failure::new(Reason::NodeNotFound, format!("there is no node {node_id}")))?;
-    let survey = disk_probe::survey(&call.core).await;
+    let survey = findings::survey(&call).await?;
     let view = view_of(&call, &survey);
     let config = call.core.placement.planning(&catalog.scheduler);
     let explainer = explainer(&call, &survey, &view, &config);
@@ -214,7 +217,7 @@ async fn explain_node(
         shard_ids: Vec::new(),
     });
     Ok(wire::ExplainNodeResponse {
-        state: node_state(node.state, true).into(),
+        state: node_state(node.state, survey.is_up(node_id)).into(),
         replicas: departure.replicas,
         moving: departure.moving,
         ready: departure.ready,
@@ -258,7 +261,8 @@ async fn explain_shard(
     call: Call,
     request: wire::ExplainShardRequest,
 ) -> Result<wire::ExplainShardResponse, Failure> {
-    let survey = survey_with(&call, request.shard_id).await?;
+    wait_for_shard(&call, request.shard_id).await?;
+    let survey = findings::survey(&call).await?;
     let view = view_of(&call, &survey);
     let catalog = call.core.catalog();
     let shard = find(&view, request.shard_id)?;
@@ -310,8 +314,8 @@ async fn explain_plan(
     call: Call,
     _: wire::ExplainPlanRequest,
 ) -> Result<wire::ExplainPlanResponse, Failure> {
+    let survey = findings::survey(&call).await?;
     let catalog = call.core.catalog();
-    let survey = call.core.survey().await;
     let view = view_of(&call, &survey);
     let config = call.core.placement.planning(&catalog.scheduler);
     let explainer = explainer(&call, &survey, &view, &config);
@@ -320,6 +324,7 @@ async fn explain_plan(
         operators: plan.operators.iter().map(operator).collect(),
         refusals: plan.refusals.iter().map(|one| refusal(one, &explainer)).collect(),
         paused: catalog.scheduler.is_paused,
+        findings: findings::problems(&survey.findings()),
     })
 }
 
@@ -423,7 +428,7 @@ async fn get_headroom(
     call: Call,
     _: wire::GetHeadroomRequest,
 ) -> Result<wire::GetHeadroomResponse, Failure> {
-    let survey = disk_probe::survey(&call.core).await;
+    let survey = findings::survey(&call).await?;
     let config = call.core.placement.planning(&call.core.catalog().scheduler);
     let zones = headroom::of_zones(&survey, &view_of(&call, &survey), &config);
     let disks = DiskModel::of(&survey);
@@ -563,7 +568,7 @@ async fn merge_shard(
     if let Some(target) = catalog.merged_shards.get(&shard_id) {
         return Ok(wire::MergeShardResponse { into_shard_id: target.0 });
     }
-    let survey = call.core.survey().await;
+    let survey = findings::survey(&call).await?;
     let view = view_of(&call, &survey);
     let shard = find(&view, request.shard_id)?;
     let config = call.core.placement.planning(&catalog.scheduler);

@@ -23,7 +23,7 @@ pub(super) async fn get(
     request: wire::GetQuotaRequest,
 ) -> Result<wire::GetQuotaResponse, Failure> {
     call.core.catch_up_with_catalog(&call.deadline).await?;
-    let (account, survey) = (AccountNumber(request.account), call.core.survey().await);
+    let (account, survey) = (AccountNumber(request.account), call.core.poll().await);
     if !survey.catalog.accounts.contains_key(&account) {
         return Err(no_account());
     }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::config::TlsMode;
 use crate::core::Core;
-use crate::report::TlsReport;
+use crate::report::finding::{Code, Finding, Subject, is_problem, notice, problem};
 use crate::telemetry::name;
 
 /// A change is in use after two polls.
@@ -25,11 +25,11 @@ pub(super) async fn run(tls: NodeTls, mode: TlsMode, core: Arc<Core>) {
         let now = SystemTime::UNIX_EPOCH + Duration::from_millis(core.clock.wall().0);
         let report = report(&certificates, mode, failure.as_ref(), now);
         let before = std::mem::replace(&mut *core.tls_report.lock(), report.clone());
-        for warning in report.warnings.iter().filter(|line| !before.warnings.contains(line)) {
-            tracing::warn!("{warning}");
-        }
-        for problem in report.problems.iter().filter(|line| !before.problems.contains(line)) {
-            tracing::error!("{problem}");
+        for finding in report.iter().filter(|finding| !before.contains(finding)) {
+            match is_problem(finding) {
+                true => tracing::error!("{}", finding.message),
+                false => tracing::warn!("{}", finding.message),
+            }
         }
 
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -69,24 +69,28 @@ fn report(
     mode: TlsMode,
     failure: Option<&TlsError>,
     now: SystemTime,
-) -> TlsReport {
-    let mut report = TlsReport::default();
+) -> Vec<Finding> {
+    let mut report = Vec::new();
     for (_, name, certificate) in named(certificates) {
         let subject = certificate.subject.escape_debug();
         let time = prost_types::Timestamp::from(certificate.not_after);
         if certificate.not_after < now {
-            report.problems.push(format!("the {name} ({subject}) expired at {time}: replace it"));
+            let message = format!("the {name} ({subject}) expired at {time}: replace it");
+            report.push(problem(Code::CertificateExpiry, Subject::default(), message));
         } else if certificate.expires_soon(now) {
-            report.warnings.push(format!("the {name} ({subject}) expires at {time}: renew it"));
+            let message = format!("the {name} ({subject}) expires at {time}: renew it");
+            report.push(notice(Code::CertificateExpiry, Subject::default(), message));
         }
     }
-    report.warnings.extend(failure.map(|error| {
-        format!("the TLS files cannot be reloaded, so the last good ones stay in use: {error}")
+    report.extend(failure.map(|error| {
+        let message =
+            format!("the TLS files cannot be reloaded, so the last good ones stay in use: {error}");
+        notice(Code::ReloadFailing, Subject::default(), message)
     }));
     if mode != TlsMode::Required {
         let warning = "all ports accept plaintext, the peer port without a certificate: set \
                        tls.mode to \"required\" once all nodes and clients use TLS";
-        report.warnings.push(warning.to_owned());
+        report.push(notice(Code::PlaintextAccepted, Subject::default(), warning.to_owned()));
     }
     report
 }
@@ -108,14 +112,14 @@ mod tests {
         };
         let all = NodeCertificates { node: until(365), ca: until(380), client_port: None };
         let at = |now| report(&all, TlsMode::Required, None, day(now));
-        assert_eq!(at(334), TlsReport::default());
-        let late = at(366);
+        assert_eq!(at(334), Vec::new());
+        let (problems, notices) = crate::report::finding::to_sentences(&at(366));
         assert_eq!(
-            late.problems,
+            problems,
             ["the node certificate (CN=x) expired at 1971-01-01T00:00:00Z: replace it"]
         );
         assert_eq!(
-            late.warnings,
+            notices,
             ["the CA certificate (CN=x) expires at 1971-01-16T00:00:00Z: renew it"]
         );
     }

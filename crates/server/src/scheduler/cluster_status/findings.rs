@@ -1,74 +1,98 @@
-//! The cluster's health, and its problems in words. Shards with the same problem share a line.
+//! The findings of a survey, and the health that follows. Shards with the same problem share a finding.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_consensus::Trouble;
 use anchorhold_model::catalog::{ClassRecord, NodeRecord, NodeState, Wish};
-use anchorhold_model::{NodeId, ShardId};
+use anchorhold_model::{NodeId, Replica, ShardId};
 use anchorhold_placement::words;
 use anchorhold_proto::convert::time_to_wire;
 
 use super::{Availability, Health, ShardSurvey, Shortfall, Survey, VOTERS};
 use crate::core::quorum::{QuorumLoss, REMEDY, name_shards};
-use crate::report::{NodeReport, ReplicaReport, UNREPLICATED};
+use crate::report::finding::{
+    self, Code, Finding, Severity, Subject, from_sentences, is_problem, notice, on_nodes,
+    on_region, on_shards, problem,
+};
+use crate::report::{NodeReport, ReplicaReport};
 use crate::scheduler::lost_nodes::Size;
+use crate::scheduler::settings;
 
 const PAUSED: &str = "the scheduler is paused and repairs nothing: `anchorhold scheduler resume`";
+const NOT_FINALIZED: &str = "the upgrade is not finalized, so nodes can still be rolled back; \
+    once all run the new release, `anchorhold cluster finalize` enables its new features";
+
+impl Health {
+    /// That of the worst finding.
+    pub(crate) fn of(findings: &[Finding]) -> Self {
+        match findings.iter().map(Finding::severity).max() {
+            Some(Severity::Unavailable) => Self::Unavailable,
+            Some(Severity::Degraded | Severity::Unspecified) => Self::Degraded,
+            Some(Severity::Notice) | None => Self::Healthy,
+        }
+    }
+}
 
 impl Survey {
-    /// How well it is, and why not better, worst first.
-    pub fn health(&self) -> (Health, Vec<String>) {
+    /// Everything that is wrong or needs attention, worst first.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
         let (catalog, shards) = (self.catalog_shard(), self.shards());
         let all = || std::iter::once(&catalog).chain(&shards);
-        let mut problems = self.unavailable(all());
-        let mut degraded = self.silent_nodes(&shards);
-        degraded.extend(self.links.problems());
-        degraded.extend(self.unreplaced_nodes());
-        degraded.extend(self.missing_copies(&shards));
-        degraded.extend(self.under_replicated(all()));
-        degraded.extend(self.node_problems());
-        let health = match (problems.is_empty(), degraded.is_empty()) {
-            (false, _) => Health::Unavailable,
-            (true, false) => Health::Degraded,
-            (true, true) => Health::Healthy,
-        };
-        if health != Health::Healthy && self.catalog.scheduler.is_paused {
-            problems.push(PAUSED.to_owned());
+        let silent = self.silent_nodes(&shards);
+        let mut found = self.unavailable(all());
+        found.extend(self.partial_view(&catalog, silent.len()));
+        if !self.is_finalized {
+            found.push(notice(Code::NotFinalized, Subject::default(), NOT_FINALIZED.to_owned()));
         }
-        problems.extend(degraded);
-        problems.truncate(PROBLEMS_MAX);
-        (health, problems)
+        found.extend(self.unreplicated());
+        let paused_at = found.len();
+        found.extend(silent);
+        found.extend(self.links.problems());
+        found.extend(self.unreplaced_nodes());
+        found.extend(self.missing_copies(&shards));
+        found.extend(self.under_replicated(all()));
+        found.extend(settings::differences(&self.settings));
+        found.extend(self.nodes().filter_map(ordered_absence));
+        found.extend(self.reports.values().flat_map(of_report));
+        found.extend(self.slow_disks());
+        found.extend(self.links.notices());
+        found.extend(self.links.delivery.notices());
+        if self.catalog.scheduler.is_paused {
+            let finding = if found.iter().any(is_problem) { problem } else { notice };
+            let paused = finding(Code::SchedulerPaused, Subject::default(), PAUSED.to_owned());
+            found.insert(paused_at, paused);
+        }
+        found.sort_by_key(|finding| Reverse(finding.severity));
+        found
     }
 
-    /// What needs attention and leaves the cluster healthy, such as a drain or a node's warning.
-    pub(crate) fn notices(&self) -> Vec<String> {
-        let notice = |node: &NodeRecord| {
-            let id = node.node_id;
-            Some(match (node.wish, node.maintenance_until) {
-                (Wish::Serve, _) => return None,
-                (Wish::Drain, None) => {
-                    format!("node {id} is drained; `anchorhold node resume {id}` ends that")
-                }
-                (Wish::Drain, Some(until)) => {
-                    format!("node {id} is drained for maintenance until {}", time_to_wire(until))
-                }
-                (Wish::Leave, _) => format!(
-                    "node {id} is being decommissioned; see `anchorhold node why-blocked {id}`"
-                ),
-            })
-        };
-        let warnings = self.reports.iter().flat_map(|(node, report)| {
-            report.tls.warnings.iter().map(move |warning| format!("node {node}: {warning}"))
+    /// Why another node may know better, if `silent` nodes are missed here.
+    fn partial_view(&self, catalog: &ShardSurvey<'_>, silent: usize) -> Option<Finding> {
+        let own = self.node;
+        let applied = catalog.replicas.get(&own).and_then(|replica| replica.applied_index);
+        let is_stale = catalog.leader.is_some_and(|(node, leader)| {
+            self.links.is_cut(own, node) && applied < leader.applied_index
         });
-        let notices = self.nodes().filter_map(notice).chain(warnings).chain(self.links.notices());
-        // In a cluster that is not healthy it is among the problems.
-        let is_paused = self.catalog.scheduler.is_paused && self.health().0 == Health::Healthy;
-        let first = self.unreplicated().into_iter().chain(is_paused.then(|| PAUSED.to_owned()));
-        first.chain(notices).chain(self.links.delivery.notices()).take(PROBLEMS_MAX).collect()
+        let cause = if !self.catalog.nodes.contains_key(&own) {
+            "has yet to receive the catalog; ask another node".to_owned()
+        } else if let Some((unseen, via)) = self.links.reached_by.first_key_value() {
+            format!("does not reach {unseen}; ask {via}, which does")
+        } else if self.reports.len() <= silent {
+            let reached =
+                if self.reports.len() == 1 { "other node" } else { "majority of the nodes" };
+            format!("reaches no {reached}, and may itself be cut off; ask another node too")
+        } else if is_stale {
+            "does not reach the catalog's leader, and lacks changes; ask another node".to_owned()
+        } else {
+            return None;
+        };
+        let message = format!("this view is partial: node {own} {cause}");
+        Some(problem(Code::PartialView, on_nodes(&[own]), message))
     }
 
     /// A notice for each region in which shards have one replica, unless the cluster is a single node.
-    fn unreplicated(&self) -> Vec<String> {
+    fn unreplicated(&self) -> Vec<Finding> {
         if self.nodes().count() < 2 {
             return Vec::new();
         }
@@ -81,7 +105,7 @@ impl Survey {
                 by_region.entry(region).or_default().insert(account.name.as_str());
             }
         }
-        let notice = |(region, accounts): (&str, BTreeSet<&str>)| {
+        let line = |(region, accounts): (&str, BTreeSet<&str>)| {
             let accounts = Vec::from_iter(accounts);
             let accounts = words::counted(accounts.len() as u64, "account", &accounts);
             let cause = match self.nodes().filter(|node| node.region == region).count() {
@@ -95,13 +119,16 @@ impl Survey {
                 ),
                 _ => "If this lasts, see `anchorhold plan explain`".to_owned(),
             };
-            format!("{UNREPLICATED} anchors of {accounts} are on a single disk. {cause}")
+            // The commands of release 0.6.0 look for the first words.
+            let message =
+                format!("not replicated: anchors of {accounts} are on a single disk. {cause}");
+            notice(Code::Unreplicated, on_region(region), message)
         };
-        by_region.into_iter().map(notice).collect()
+        by_region.into_iter().map(line).collect()
     }
 
     /// The shards that cannot commit writes.
-    fn unavailable<'a>(&self, shards: impl Iterator<Item = &'a ShardSurvey<'a>>) -> Vec<String> {
+    fn unavailable<'a>(&self, shards: impl Iterator<Item = &'a ShardSurvey<'a>>) -> Vec<Finding> {
         let (mut loss, mut electing) = (QuorumLoss::default(), Vec::new());
         for shard in shards {
             self.add_quorum_loss(shard, &mut loss);
@@ -110,18 +137,27 @@ impl Survey {
             }
         }
         let election = (!electing.is_empty()).then(|| {
-            format!(
+            let message = format!(
                 "election in progress: {} {} a quorum and no leader yet. This takes seconds; if it \
                  lasts, check the network between the nodes",
                 name_shards(&electing),
                 if electing.len() == 1 { "has" } else { "have" }
+            );
+            finding::new(Severity::Unavailable, Code::Electing, on_shards(&electing), message)
+        });
+        let lost = loss.describe().map(|what| {
+            let subject = on_shards(&Vec::from_iter(loss.shards));
+            finding::new(
+                Severity::Unavailable,
+                Code::QuorumLost,
+                subject,
+                format!("{what}. {REMEDY}"),
             )
         });
-        let lost = loss.describe().map(|loss| format!("{loss}. {REMEDY}"));
         lost.into_iter().chain(election).collect()
     }
 
-    fn silent_nodes(&self, shards: &[ShardSurvey<'_>]) -> Vec<String> {
+    fn silent_nodes(&self, shards: &[ShardSurvey<'_>]) -> Vec<Finding> {
         // What is down and holds nothing endangers nothing.
         let held: BTreeSet<NodeId> = shards
             .iter()
@@ -130,13 +166,15 @@ impl Survey {
         let is_missed =
             |node: &NodeRecord| node.state != NodeState::Down || held.contains(&node.node_id);
         let silent = self.nodes().filter(|node| !self.is_up(node.node_id) && is_missed(node));
-        silent
-            .map(|node| format!("node {} in zone {} does not answer", node.node_id, node.zone))
-            .collect()
+        let finding = |node: &NodeRecord| {
+            let message = format!("node {} in zone {} does not answer", node.node_id, node.zone);
+            problem(Code::NodeSilent, on_nodes(&[node.node_id]), message)
+        };
+        silent.map(finding).collect()
     }
 
     /// A warning for each region that a recovery has left too small for the replicas that it had.
-    fn unreplaced_nodes(&self) -> Vec<String> {
+    fn unreplaced_nodes(&self) -> Vec<Finding> {
         let mut by_region = BTreeMap::<&str, Vec<NodeId>>::new();
         for node in self.lost_nodes.iter().filter_map(|id| self.catalog.nodes.get(id)) {
             by_region.entry(&node.region).or_default().push(node.node_id);
@@ -146,20 +184,21 @@ impl Survey {
             let now = Size::of(self.nodes().filter(|node| node.region == region));
             let is_short = now.nodes < VOTERS.min(then.nodes) || now.zones < VOTERS.min(then.zones);
             is_short.then(|| {
-                format!(
+                let message = format!(
                     "region {region} has {} in {} since `cluster recover` removed {}: add nodes, or \
                      accept that with `anchorhold node decommission NODE --force` for each of them",
                     words::count(now.nodes as u64, "node"),
                     words::count(now.zones as u64, "zone"),
                     words::list(&lost, lost.len() as u64)
-                )
+                );
+                problem(Code::NodesMissing, on_region(region), message)
             })
         };
         by_region.into_iter().filter_map(warning).collect()
     }
 
     /// A warning for each paired region of which some shards have no running replica in the pair.
-    fn missing_copies(&self, shards: &[ShardSurvey<'_>]) -> Vec<String> {
+    fn missing_copies(&self, shards: &[ShardSurvey<'_>]) -> Vec<Finding> {
         let warning = |class: &ClassRecord| {
             let pair = class.copy_region()?;
             let is_copy = |(node, replica): (&NodeId, &&ReplicaReport)| {
@@ -171,7 +210,11 @@ impl Survey {
             let missing = own.clone().filter(|shard| !shard.replicas.iter().any(is_copy)).count();
             let (name, all) = (&class.name, own.count());
             (0 < missing).then(|| {
-                format!("region {name}: {missing} of {all} shards have no copy in {pair}; see `anchorhold region status`")
+                let message = format!(
+                    "region {name}: {missing} of {all} shards have no copy in {pair}; see \
+                     `anchorhold region status`"
+                );
+                problem(Code::CopyMissing, on_region(name), message)
             })
         };
         self.catalog.classes.values().filter_map(warning).collect()
@@ -181,10 +224,10 @@ impl Survey {
     fn under_replicated<'a>(
         &self,
         shards: impl Iterator<Item = &'a ShardSurvey<'a>>,
-    ) -> Vec<String> {
+    ) -> Vec<Finding> {
         let mut by_cause = BTreeMap::<String, Vec<ShardId>>::new();
         for shard in shards {
-            let Some(shortfall) = shard.shortfall else { continue };
+            let Some(shortfall) = self.shortfall(shard) else { continue };
             if matches!(self.availability(shard), Availability::Led(_)) {
                 let cause = self.describe_shortfall(shard, shortfall);
                 by_cause.entry(cause).or_default().push(shard.descriptor.shard_id);
@@ -192,7 +235,8 @@ impl Survey {
         }
         let line = |(cause, shards): (String, Vec<ShardId>)| {
             let verb = if shards.len() == 1 { "is" } else { "are" };
-            format!("{} {verb} under-replicated: {cause}", name_shards(&shards))
+            let message = format!("{} {verb} under-replicated: {cause}", name_shards(&shards));
+            problem(Code::UnderReplicated, on_shards(&shards), message)
         };
         by_cause.into_iter().map(line).collect()
     }
@@ -202,17 +246,20 @@ impl Survey {
         let voters = shard.descriptor.voters().count();
         match shortfall {
             Shortfall::Unready => {
-                let unready = shard.descriptor.voters().filter(|voter| !shard.counts(voter));
-                let why = |node: NodeId| match shard.replicas.get(&node) {
+                let unready = shard.descriptor.voters().filter(|voter| !self.counts(shard, voter));
+                let why = |voter @ Replica { node_id: node, .. }: Replica| match shard
+                    .replicas
+                    .get(&node)
+                {
                     None if !self.is_up(node) => format!("{node} does not answer"),
                     None => format!("{node} has yet to create its replica"),
                     Some(replica) if replica.stopped => format!("{node}'s replica has stopped"),
-                    Some(replica) if shard.stalled.contains(&replica.replica) => {
+                    Some(_) if self.is_stalled(shard, &voter) => {
                         format!("{node} is behind and has not advanced for 10 s")
                     }
                     Some(_) => format!("{node} is catching up"),
                 };
-                let mut causes: Vec<String> = unready.map(|voter| why(voter.node_id)).collect();
+                let mut causes: Vec<String> = unready.map(why).collect();
                 causes.sort();
                 let ready = voters - causes.len();
                 format!("{ready} of {voters} voters are ready ({})", causes.join(", "))
@@ -227,30 +274,73 @@ impl Survey {
         }
     }
 
-    /// What the nodes say of their disks, clocks, certificates and replicas.
-    fn node_problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        for (node, report) in &self.reports {
-            let damage = report.damage.iter();
-            problems.extend(damage.map(|found| format!("node {node} has damaged data: {found}")));
-            problems.extend(report.troubles.iter().map(|trouble| describe(report, *trouble)));
-            problems.extend(report.tls.problems.iter().map(|it| format!("node {node}: {it}")));
-            for replica in report.replicas.values() {
-                let shard = replica.shard;
-                let words = |problem| format!("node {node}, replica of shard {shard}: {problem}");
-                problems.extend(replica.problem.as_ref().map(words));
-            }
-        }
-        let slow = self.seen().into_iter().flat_map(|seen| &seen.slow_disks);
-        problems.extend(slow.map(|(node, micros)| {
-            format!(
+    fn slow_disks(&self) -> impl Iterator<Item = Finding> {
+        self.seen().into_iter().flat_map(|seen| &seen.slow_disks).map(|(node, micros)| {
+            let message = format!(
                 "node {node}: its disk is slow ({} ms per fsync), so it leads nothing; check \
                  the disk",
                 micros / 1_000
-            )
-        }));
-        problems
+            );
+            problem(Code::DiskSlow, on_nodes(&[*node]), message)
+        })
     }
+}
+
+/// A drain or a decommission, which an administrator may have to undo.
+fn ordered_absence(node: &NodeRecord) -> Option<Finding> {
+    let id = node.node_id;
+    let message = match (node.wish, node.maintenance_until) {
+        (Wish::Serve, _) => return None,
+        (Wish::Drain, None) => {
+            format!("node {id} is drained; `anchorhold node resume {id}` ends that")
+        }
+        (Wish::Drain, Some(until)) => {
+            format!("node {id} is drained for maintenance until {}", time_to_wire(until))
+        }
+        (Wish::Leave, _) => {
+            format!("node {id} is being decommissioned; see `anchorhold node why-blocked {id}`")
+        }
+    };
+    let code = if node.wish == Wish::Leave { Code::NodeLeaving } else { Code::NodeDrained };
+    Some(notice(code, on_nodes(&[id]), message))
+}
+
+/// What a node says of its disk, clock, certificates and replicas.
+fn of_report(report: &NodeReport) -> Vec<Finding> {
+    let NodeReport { node, sentences, findings, .. } = report;
+    let (subject, mut found) = (|| on_nodes(&[*node]), Vec::new());
+    for damage in &report.damage {
+        let message = format!("node {node} has damaged data: {damage}");
+        found.push(problem(Code::DataDamaged, subject(), message));
+    }
+    let lacks_inodes = findings.iter().any(|it| it.code() == Code::DiskLacksInodes);
+    for trouble in &report.troubles {
+        let code = match trouble {
+            // More space would not help.
+            Trouble::DiskAlmostFull | Trouble::DiskFull if lacks_inodes => continue,
+            Trouble::DiskAlmostFull => Code::DiskAlmostFull,
+            Trouble::DiskFull => Code::DiskFull,
+            Trouble::DiskStalled => Code::DiskStalled,
+            Trouble::ClockOff => Code::ClockOff,
+            Trouble::LinkSlow => Code::LinkSlow,
+            Trouble::CpuStarved => Code::CpuStarved,
+            Trouble::Stuck => Code::LeaderStuck,
+        };
+        found.push(problem(code, subject(), describe(report, *trouble)));
+    }
+    let decoded = from_sentences(&sentences.problems, &sentences.notices);
+    for mut finding in findings.iter().cloned().chain(decoded) {
+        finding.subject.get_or_insert_default().node_ids = vec![node.0];
+        finding.message = format!("node {node}: {}", finding.message);
+        found.push(finding);
+    }
+    for (shard, replica) in &report.replicas {
+        let Some(cause) = &replica.problem else { continue };
+        let message = format!("node {node}, replica of shard {shard}: {cause}");
+        let subject = Subject { shard_ids: vec![shard.0], ..subject() };
+        found.push(problem(Code::ReplicaImpaired, subject, message));
+    }
+    found
 }
 
 /// A node's trouble and what to do about it, for people.
@@ -293,6 +383,3 @@ fn describe(report: &NodeReport, trouble: Trouble) -> String {
         ),
     }
 }
-
-/// Problems, or notices, that are listed, at most.
-const PROBLEMS_MAX: usize = 32;

@@ -1,7 +1,10 @@
 //! The signals that say "safe" against a model, over random dead nodes, cut links, sick disks and missing
 //! replicas. `tests/nodes/safe_stops.rs` does the same on running nodes.
 
-use anchorhold_model::catalog::CatalogChange;
+use std::sync::Arc;
+
+use anchorhold_model::catalog::{CatalogChange, CatalogState, DEFAULT_CLASS};
+use anchorhold_model::{KeyRange, ShardDescriptor};
 use anchorhold_placement::PlacementConfig;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
@@ -10,6 +13,7 @@ use rand::{Rng as _, SeedableRng as _};
 use super::tests::{replica, survey};
 use super::*;
 use crate::config::PlacementSettings;
+use crate::report::{NodeReport, ReplicaReport, Seen};
 use crate::scheduler::headroom;
 use crate::scheduler::view::cluster_view;
 
@@ -108,7 +112,7 @@ impl World {
 
     /// What a node finds out.
     fn survey_at(&self, own: NodeId) -> Survey {
-        let mut found = survey(&[1]);
+        let mut found = Survey { node: own, ..survey(&[1]) };
         let (record, template) = (&found.catalog.nodes[&NodeId(1)], &found.reports[&NodeId(1)]);
         let mut catalog = CatalogState::default();
         for node in &self.nodes {

@@ -1,7 +1,46 @@
-use anchorhold_model::catalog::{AccountRecord, AccountState, CatalogChange};
-use anchorhold_model::{Key, Timestamp};
+use std::sync::Arc;
+
+use anchorhold_model::catalog::{
+    AccountRecord, AccountState, CatalogChange, CatalogState, ClassKind, ClassRecord,
+    DEFAULT_CLASS, NodeState,
+};
+use anchorhold_model::{Key, KeyRange, ReplicaId, ReplicaRole, ShardDescriptor, Timestamp};
 
 use super::*;
+use crate::report::finding::{Code, Finding, to_sentences};
+use crate::report::{NodeReport, ReplicaReport, Seen};
+
+impl std::ops::DerefMut for Survey {
+    fn deref_mut(&mut self) -> &mut Poll {
+        &mut self.poll
+    }
+}
+
+impl Survey {
+    /// The health, and the messages of the problems.
+    pub(crate) fn health(&self) -> (Health, Vec<String>) {
+        let found = self.findings();
+        (Health::of(&found), to_sentences(&found).0)
+    }
+
+    pub(crate) fn notices(&self) -> Vec<String> {
+        to_sentences(&self.findings()).1
+    }
+
+    pub(crate) fn codes(&self) -> Vec<Code> {
+        self.findings().iter().map(Finding::code).collect()
+    }
+}
+
+/// The survey of the first node that answers, if no link has a fault.
+pub(crate) fn with_sound_links(poll: Poll) -> Survey {
+    let node = poll.reports.keys().next().copied().unwrap_or(NodeId(1));
+    Survey { poll, node, links: Links::default(), settings: BTreeMap::new(), is_finalized: true }
+}
+
+pub(crate) fn survey(up: &[u64]) -> Survey {
+    with_sound_links(poll(up))
+}
 
 pub(crate) fn replica(descriptor: &ShardDescriptor, node: u64, leads: bool) -> ReplicaReport {
     let id_on = |node: u64| {
@@ -32,7 +71,7 @@ pub(crate) fn replica(descriptor: &ShardDescriptor, node: u64, leads: bool) -> R
 }
 
 /// Three nodes in three zones, one shard; `up` answer, the first of them leads.
-pub(crate) fn survey(up: &[u64]) -> Survey {
+pub(crate) fn poll(up: &[u64]) -> Poll {
     let mut catalog = CatalogState::default();
     let nodes = [1, 2, 3].map(NodeId);
     for node in nodes {
@@ -66,7 +105,8 @@ pub(crate) fn survey(up: &[u64]) -> Survey {
             troubles: Vec::new(),
             clock_offset_ms: Some(0),
             damage: Vec::new(),
-            tls: crate::report::TlsReport::default(),
+            sentences: crate::report::Sentences::default(),
+            findings: Vec::new(),
             seen: Seen::default(),
             fsyncs: 0,
             fsync_micros: 0,
@@ -77,11 +117,10 @@ pub(crate) fn survey(up: &[u64]) -> Survey {
         };
         (report.node, report)
     });
-    Survey {
+    Poll {
         catalog: Arc::new(catalog),
         reports: reports.collect(),
         catalog_voters: nodes.into(),
-        links: Links::default(),
         lost_nodes: BTreeSet::new(),
         disk_reserve_bytes: 0,
     }
@@ -101,7 +140,7 @@ fn a_silent_node_degrades_its_shards_and_no_further_zone_may_go() {
     let (health, problems) = survey.health();
     assert_eq!(health, Health::Degraded);
     assert!(problems.iter().any(|problem| problem.contains("node n3")), "{problems:?}");
-    assert!(survey.shards()[0].degraded);
+    assert!(survey.is_degraded(&survey.shards()[0]));
     assert!(!survey.survives_without("here", "z2"));
     assert!(survey.survives_without("here", "z3"));
     assert!(!survey.catalog_survives_without("here", "z2"));
@@ -157,7 +196,7 @@ fn a_spanned_shard_with_three_voters_is_degraded() {
     let regions = ["here", "far", "further"].map(str::to_owned).into();
     let found = with_far_node(ClassKind::Spanned { regions }, None);
     let shard = &found.shards()[0];
-    assert!(shard.degraded && !found.keeps_quorum_without_region(shard, "here"));
+    assert!(found.is_degraded(shard) && !found.keeps_quorum_without_region(shard, "here"));
     assert!(found.keeps_quorum_without_region(shard, "far"));
 }
 
@@ -304,10 +343,10 @@ fn under_replicated_shards_share_a_line_that_names_the_missing_voter() {
 #[test]
 fn a_warning_about_tls_is_a_notice_and_a_problem_with_it_degrades() {
     let mut found = survey(&[1, 2, 3]);
-    found.reports.get_mut(&NodeId(2)).unwrap().tls.warnings.push("soon".to_owned());
+    found.reports.get_mut(&NodeId(2)).unwrap().sentences.notices.push("soon".to_owned());
     assert_eq!(found.health(), (Health::Healthy, Vec::new()));
     assert_eq!(found.notices(), ["node n2: soon"]);
-    found.reports.get_mut(&NodeId(3)).unwrap().tls.problems.push("expired".to_owned());
+    found.reports.get_mut(&NodeId(3)).unwrap().sentences.problems.push("expired".to_owned());
     assert_eq!(found.health(), (Health::Degraded, vec!["node n3: expired".to_owned()]));
 }
 
@@ -388,4 +427,21 @@ fn an_account_on_one_disk_of_several_is_named_with_the_cause() {
     );
     assert!(with_one_replica(&["here", "here"]).notices()[0].contains("add a third"));
     assert!(with_one_replica(&["here"]).notices().is_empty());
+}
+
+#[test]
+fn a_view_is_partial_without_a_majority_or_with_an_old_catalog() {
+    let is_partial = |found: &Survey| found.codes().contains(&Code::PartialView);
+    assert!(is_partial(&survey(&[2])) && !is_partial(&survey(&[1, 2])));
+
+    let mut found = Survey { node: NodeId(3), ..survey(&[1, 2, 3]) };
+    found.links.cut.insert((NodeId(1), NodeId(3)));
+    assert_eq!(found.codes(), [Code::LinkCut]);
+    change_replicas(&mut found, |node, replica| {
+        replica.applied_index = Some(if node == NodeId(3) { 8 } else { 9 });
+    });
+    assert_eq!(found.codes(), [Code::PartialView, Code::LinkCut]);
+
+    let just_joined = Survey { node: NodeId(4), ..survey(&[1, 2, 3]) };
+    assert!(is_partial(&just_joined));
 }

@@ -12,7 +12,8 @@ use anchorhold_placement::{ClusterView, Reason, plan};
 use super::*;
 use crate::config::PlacementSettings;
 use crate::report::{ReplicaReport, ReportExtension, Seen};
-use crate::scheduler::cluster_status::tests::{replica, survey};
+use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::cluster_status::tests::{poll, replica, survey, with_sound_links};
 use crate::scheduler::headroom::of_zones;
 use crate::scheduler::view::cluster_view;
 
@@ -26,7 +27,7 @@ const OTHER_BYTES: u64 = (1 << 30) + (128 << 20);
 
 /// So many nodes in three zones hold the example's maps, on disks of this size.
 pub(crate) fn example(nodes: u64, disk_bytes: u64) -> Survey {
-    let mut found = survey(&[1]);
+    let mut found = poll(&[1]);
     let (like, report) =
         (found.catalog.nodes[&NodeId(1)].clone(), found.reports[&NodeId(1)].clone());
     let mut catalog = anchorhold_model::catalog::CatalogState::default();
@@ -57,7 +58,7 @@ pub(crate) fn example(nodes: u64, disk_bytes: u64) -> Survey {
         }
         catalog.absorb(&CatalogChange::Shard(shard));
     }
-    Survey { catalog: Arc::new(catalog), disk_reserve_bytes: 640 << 20, ..found }
+    with_sound_links(Poll { catalog: Arc::new(catalog), disk_reserve_bytes: 640 << 20, ..found })
 }
 
 pub(crate) fn view(found: &Survey) -> ClusterView {
@@ -72,16 +73,16 @@ fn risks(found: &Survey) -> Vec<Risk> {
 /// begins to rebuild it.
 fn is_rebuilt(mut found: Survey, disk_bytes: u64) -> bool {
     let lost = Vec::from_iter(found.nodes().filter(|node| node.zone == "z3").cloned());
-    let catalog = Arc::make_mut(&mut found.catalog);
+    let catalog = Arc::make_mut(&mut found.poll.catalog);
     for node in &lost {
-        let report = found.reports.remove(&node.node_id).unwrap();
+        let report = found.poll.reports.remove(&node.node_id).unwrap();
         catalog.absorb(&CatalogChange::Node(NodeRecord { state: NodeState::Down, ..node.clone() }));
         if lost.len() == 1 {
             let new = NodeRecord { node_id: NodeId(4), instance: 4, ..node.clone() };
             catalog.absorb(&CatalogChange::Node(new));
             let (node, disk_bytes_free) = (NodeId(4), disk_bytes - OTHER_BYTES);
             let report = NodeReport { node, disk_bytes_free, replicas: [].into(), ..report };
-            found.reports.insert(node, report);
+            found.poll.reports.insert(node, report);
         }
     }
     let planned = plan(&view(&found), &PlacementConfig::default(), Timestamp(u64::MAX / 2), 1);
@@ -128,7 +129,7 @@ fn a_byte_of_rows_takes_four_bytes_of_disk_and_a_byte_of_maps_one() {
 fn a_repair_leaves_a_small_disk_its_reserve() {
     let config = PlacementConfig { replica_overhead_bytes: 0, ..PlacementConfig::default() };
     let capacity = |disk_bytes_free: u64| {
-        let found = Survey { disk_reserve_bytes: 400, ..survey(&[1]) };
+        let found = Poll { disk_reserve_bytes: 400, ..poll(&[1]) };
         let report = found.reports[&NodeId(1)].clone();
         let report = NodeReport { disk_bytes_free, replicas: [].into(), ..report };
         DiskModel::of(&found).capacity_bytes(&report, &config)

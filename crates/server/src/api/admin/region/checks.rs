@@ -9,7 +9,7 @@ use futures::future::try_join_all;
 
 use crate::core::Core;
 use crate::core::regions::nodes_in;
-use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::cluster_status::Poll;
 use crate::scheduler::round_trip;
 
 /// Checks a change that the catalog would accept.
@@ -18,14 +18,14 @@ pub(super) async fn check(core: &Core, region: &str, change: &RegionChange) -> R
     let checked = match change {
         RegionChange::CreateClass | RegionChange::Pin => Ok(()),
         RegionChange::Pair { pair } => {
-            check_zones(&core.survey().await, [region, pair], config.voters)
+            check_zones(&core.poll().await, [region, pair], config.voters)
         }
         RegionChange::SwitchOver { to } => check_switchover(core, region, to, config.voters).await,
-        RegionChange::Unset => check_unset(&core.survey().await, region, config.voters),
+        RegionChange::Unset => check_unset(&core.poll().await, region, config.voters),
         RegionChange::Span { others } => {
             let others = others.iter().map(String::as_str);
             let regions: Vec<&str> = std::iter::once(region).chain(others).collect();
-            let survey = core.survey().await;
+            let survey = core.poll().await;
             match check_span(&survey, &regions, config.voters_regional) {
                 Ok(()) => check_links(core, &survey, &regions).await,
                 refused => refused,
@@ -41,7 +41,7 @@ async fn check_switchover(
     to: &str,
     voters: usize,
 ) -> Result<(), String> {
-    let survey = core.survey().await;
+    let survey = core.poll().await;
     let class = survey.catalog.class_of_region(region);
     let from = class.and_then(|class| class.home.as_deref()).unwrap_or(region);
     if live_nodes(&survey, from).next().is_none() {
@@ -56,7 +56,7 @@ async fn check_switchover(
 }
 
 /// Each region must be able to hold its own shards, and no switchover may be under way.
-fn check_unset(survey: &Survey, region: &str, voters: usize) -> Result<(), String> {
+fn check_unset(survey: &Poll, region: &str, voters: usize) -> Result<(), String> {
     // A silent node may hold the only copy, and would go on believing in the pair.
     if let Some(silent) = survey.nodes().find(|node| !survey.is_up(node.node_id)) {
         return Err(format!("{} does not answer: start or decommission it", silent.node_id));
@@ -88,14 +88,14 @@ fn check_unset(survey: &Survey, region: &str, voters: usize) -> Result<(), Strin
 }
 
 /// The nodes of a region that answer and are not being decommissioned.
-fn live_nodes<'a>(survey: &'a Survey, region: &'a str) -> impl Iterator<Item = &'a NodeRecord> {
+fn live_nodes<'a>(survey: &'a Poll, region: &'a str) -> impl Iterator<Item = &'a NodeRecord> {
     let nodes = nodes_in(&survey.catalog, region);
     nodes.filter(|node| survey.is_up(node.node_id) && node.wish != Wish::Leave)
 }
 
 /// Each region of a pair must be able to hold all voters of a shard, one in each zone.
 fn check_zones<const N: usize>(
-    survey: &Survey,
+    survey: &Poll,
     regions: [&str; N],
     voters: usize,
 ) -> Result<(), String> {
@@ -117,7 +117,7 @@ fn check_zones<const N: usize>(
 }
 
 /// The voters must fit into the regions so that none holds a majority.
-fn check_span(survey: &Survey, regions: &[&str], voters: usize) -> Result<(), String> {
+fn check_span(survey: &Poll, regions: &[&str], voters: usize) -> Result<(), String> {
     let live = |region: &&str| live_nodes(survey, region).count();
     if let Some(silent) = regions.iter().find(|region| live(region) == 0) {
         return Err(format!("{silent} does not answer"));
@@ -135,7 +135,7 @@ fn check_span(survey: &Survey, regions: &[&str], voters: usize) -> Result<(), St
 }
 
 /// Each two regions must reach each other.
-async fn check_links(core: &Core, survey: &Survey, regions: &[&str]) -> Result<(), String> {
+async fn check_links(core: &Core, survey: &Poll, regions: &[&str]) -> Result<(), String> {
     let mut checks = Vec::new();
     for (position, from) in regions.iter().enumerate() {
         for to in &regions[position + 1..] {
@@ -145,7 +145,7 @@ async fn check_links(core: &Core, survey: &Survey, regions: &[&str]) -> Result<(
     try_join_all(checks).await.map(drop)
 }
 
-async fn check_link(core: &Core, survey: &Survey, from: &str, to: &str) -> Result<(), String> {
+async fn check_link(core: &Core, survey: &Poll, from: &str, to: &str) -> Result<(), String> {
     let node_in = |region| live_nodes(survey, region).next().map(|node| node.node_id);
     let unreachable = || format!("{from} cannot reach {to}");
     let (one, other) = node_in(from).zip(node_in(to)).ok_or_else(unreachable)?;
@@ -159,11 +159,11 @@ mod tests {
     use anchorhold_model::NodeId;
 
     use super::*;
-    use crate::scheduler::cluster_status::tests::survey;
+    use crate::scheduler::cluster_status::tests::poll;
 
     /// A cluster with a node that answers in each (region, zone).
-    fn cluster(places: &[(&str, &str)]) -> Survey {
-        let mut found = survey(&[1]);
+    fn cluster(places: &[(&str, &str)]) -> Poll {
+        let mut found = poll(&[1]);
         let (record, report) = (&found.catalog.nodes[&NodeId(1)], &found.reports[&NodeId(1)]);
         let (record, report) = (record.clone(), report.clone());
         for (node_id, (region, zone)) in (10..).map(NodeId).zip(places) {

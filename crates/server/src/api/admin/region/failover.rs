@@ -18,7 +18,7 @@ use futures::future::join3;
 use crate::api::admin::cluster::count;
 use crate::api::middleware::Call;
 use crate::core::regions::nodes_in;
-use crate::scheduler::cluster_status::Survey;
+use crate::scheduler::cluster_status::Poll;
 use crate::scheduler::last_sync::{self, Copies, Summary};
 
 /// Kept of the call's time, so that the caller hears what is left to do.
@@ -37,7 +37,7 @@ pub(super) async fn fail_over(
     let pair = pair_of(&catalog, &request.region, &core.place.region)?;
     let asked: Vec<NodeId> = nodes_in(&catalog, pair).map(|node| node.node_id).collect();
     let (survey, inspection, copies) =
-        join3(core.survey(), core.host.inspect_survivors(&asked), last_sync::collect(core, &asked))
+        join3(core.poll(), core.host.inspect_survivors(&asked), last_sync::collect(core, &asked))
             .await;
     let found = Found { catalog: &catalog, pair, survey, inspection, copies };
     let mut plan = found.plan(&request, core.host.common_wall())?;
@@ -113,7 +113,7 @@ fn pair_of<'a>(catalog: &'a CatalogState, region: &str, asked: &str) -> Result<&
 struct Found<'a> {
     catalog: &'a CatalogState,
     pair: &'a str,
-    survey: Survey,
+    survey: Poll,
     inspection: Inspection,
     copies: Copies,
 }

@@ -6,13 +6,13 @@ use anchorhold_consensus::replica::AppliedMembership;
 use anchorhold_model::catalog::{AccountRecord, ClassKind, ClassRecord};
 use anchorhold_proto::convert::time_to_wire;
 use anchorhold_proto::{Failure, admin_v1 as wire};
-use futures::future::{join_all, join3};
+use futures::future::{join, join_all};
 
 use crate::api::admin::cluster::count;
+use crate::api::admin::findings;
 use crate::api::middleware::Call;
 use crate::core::regions::nodes_in;
 use crate::scheduler::cluster_status::{SPANNED_VOTERS, ShardSurvey, Survey};
-use crate::scheduler::delivery::{self, Delivery};
 use crate::scheduler::last_sync::{self, Copies, Summary};
 
 pub(super) async fn list(
@@ -29,13 +29,9 @@ pub(super) async fn list(
         let copies = last_sync::collect_in(core, catalog, &region).await;
         (region, copies)
     }));
-    let (survey, copies, delivery) = join3(core.survey(), copies, delivery::collect(core)).await;
-    let view = View {
-        shards: survey.shards(),
-        survey: &survey,
-        copies: copies.into_iter().collect(),
-        delivery,
-    };
+    let (survey, copies) = join(findings::survey_without_quorum(&call), copies).await;
+    let view =
+        View { shards: survey.shards(), survey: &survey, copies: copies.into_iter().collect() };
     let accounts = survey.catalog.accounts.values().filter(|_| request.with_accounts);
     Ok(wire::ListRegionsResponse {
         regions: survey.catalog.regions.keys().map(|name| view.region(name)).collect(),
@@ -53,7 +49,6 @@ struct View<'a> {
     shards: Vec<ShardSurvey<'a>>,
     /// By the region that keeps them.
     copies: BTreeMap<String, Copies>,
-    delivery: Delivery,
 }
 
 impl View<'_> {
@@ -73,14 +68,14 @@ impl View<'_> {
         let (policy, copy_in) = policy(class);
         status.set_policy(policy);
         let is_in = |node, region: &str| self.survey.region_of(node) == Some(region);
-        let delay = self.delivery.send_delay(|from, to| {
+        let delay = self.survey.links.delivery.send_delay(|from, to| {
             is_in(from, home) && copy_in.iter().any(|region| is_in(to, region))
         });
         status.send_delay_ms = u32::try_from(delay.as_millis()).unwrap_or(u32::MAX);
         (status.served_by, status.copy_in) = (home.to_owned(), copy_in);
         for shard in self.shards.iter().filter(|shard| shard.descriptor.class == class.class_id) {
             status.shards += 1;
-            let leader = shard.leader.and_then(|(node, _)| self.survey.region_of(node));
+            let leader = self.survey.leader(shard).and_then(|node| self.survey.region_of(node));
             if let Some(leader) = leader {
                 *status.leaders.entry(leader.to_owned()).or_default() += 1;
             }

@@ -16,7 +16,7 @@ use anchorhold_proto::{Failure, Reason};
 use crate::api::middleware::Call;
 use crate::core::regions::nodes_in;
 use crate::report::ReplicaReport;
-use crate::scheduler::cluster_status::{REPORT_TIMEOUT, Survey};
+use crate::scheduler::cluster_status::{Poll, REPORT_TIMEOUT};
 
 /// How long one call waits for the copy.
 const COPY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,7 @@ pub(super) async fn wait(call: &Call, shards: &[ErasedShard]) -> Result<(), Fail
         }
         others.retain(|node| *node != core.place.node);
         let timeout = PeerTimeout::capped(REPORT_TIMEOUT, until.remaining());
-        let survey = core.survey_of(core.catalog(), others, timeout).await;
+        let survey = core.poll_of(core.catalog(), others, timeout).await;
         lagging.retain(|region| {
             let shards = if of_shards.contains(region) { shards } else { &[] };
             !holds(&survey, region, catalog_index, shards)
@@ -94,12 +94,7 @@ fn regions_of_catalog(catalog: &CatalogState, voters: &BTreeSet<NodeId>) -> BTre
 }
 
 /// Whether a region has applied the catalog up to an index, and each shard up to its erasure.
-fn holds(
-    survey: &Survey,
-    region: &str,
-    catalog_index: Option<u64>,
-    shards: &[ErasedShard],
-) -> bool {
+fn holds(survey: &Poll, region: &str, catalog_index: Option<u64>, shards: &[ErasedShard]) -> bool {
     let any = |shard: ShardId, is_far_enough: &dyn Fn(&ReplicaReport) -> bool| {
         nodes_in(&survey.catalog, region)
             .filter_map(|node| survey.reports.get(&node.node_id)?.replicas.get(&shard))
@@ -119,11 +114,11 @@ fn holds(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scheduler::cluster_status::tests::survey;
+    use crate::scheduler::cluster_status::tests::poll;
 
     #[test]
     fn a_region_holds_an_erasure_with_the_record_the_deletes_and_the_splits_before_them() {
-        let found = survey(&[3]);
+        let found = poll(&[3]);
         let erased = ErasedShard { shard: ShardId(1), epoch: Epoch::FIRST, revision: 1 };
         assert!(holds(&found, "here", Some(9), &[erased]));
         assert!(!holds(&found, "here", Some(10), &[erased]));

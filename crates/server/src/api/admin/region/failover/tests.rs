@@ -7,7 +7,7 @@ use anchorhold_placement::failover::{Survivor, SurvivorState};
 use super::*;
 use crate::protocol::ReplicaSync;
 use crate::report::NodeReport;
-use crate::scheduler::cluster_status::tests::survey;
+use crate::scheduler::cluster_status::tests::poll;
 
 const CREATED: Timestamp = Timestamp(1_000);
 
@@ -103,18 +103,18 @@ impl Cluster {
 
     fn plan(&self, without: &[u64]) -> Result<Plan, Failure> {
         // Every node that answers says that it leads the catalog, and has no other replica.
-        let mut report = survey(&[1, 2]).reports.remove(&NodeId(1)).unwrap();
+        let mut report = poll(&[1, 2]).reports.remove(&NodeId(1)).unwrap();
         report.replicas.retain(|shard, _| *shard == ShardId::CATALOG);
         let reports =
             self.answering.iter().map(|&node| (node, NodeReport { node, ..report.clone() }));
         let found = Found {
             catalog: &self.catalog,
             pair: "south",
-            survey: Survey {
+            survey: Poll {
                 catalog: Arc::new(self.catalog.clone()),
                 reports: reports.collect(),
                 catalog_voters: Default::default(),
-                ..survey(&[])
+                ..poll(&[])
             },
             inspection: self.inspection.clone(),
             copies: Copies::new(self.times.clone(), &self.catalog, 0),
