@@ -308,6 +308,8 @@ await step("a killed zone turns unhealthy, its leaders move, and it heals", asyn
   await demo.run("zone", "kill", name);
   await shows(page, zone(name), "down");
   await shows(page, "#summary h2", "degraded");
+  await shows(page, ".zone.down .node", `in zone ${name} does not answer`);
+  await page.locator("#shard-table .badge[title*='under-replicated']", { hasText: "degraded" }).first().waitFor();
   await shows(page, "#history", "leadership moved");
   await demo.run("zone", "start", name);
   await shows(page, zone(name), "healthy");

@@ -9,7 +9,7 @@ import { nodeName, type Placement, poll, readAccounts, readPlacement, type Shard
 import type { Zones } from "../zones.js";
 import { type CallStats, callTables, readCallStats } from "./calls.js";
 import { type Change, changesBetween, healthTone } from "./history.js";
-import { badge, regionCards } from "./regions.js";
+import { badge, regionCards, withFindings } from "./regions.js";
 import { type Usage, usageTable } from "./usage.js";
 
 const CHANGES_MAX = 12;
@@ -84,7 +84,7 @@ export class ClusterPage {
       ));
       const led = el("span", swatch(this.zones.color(leader)), leader && `${nodeName(leader.id)} · `, this.zones.name(leader));
       const counts = report && id !== 0n ? [thousands(report.anchors), bytes(report.bytes)] : ["", ""];
-      return [el("strong", shardName(id)), led, el("span", ...members), ...(health ? [shardState(shard), ...counts] : [])];
+      return [el("strong", shardName(id)), led, el("span", ...members), ...(health ? [withFindings(shardState(shard), report?.findings), ...counts] : [])];
     });
     return [
       table(["Shard", "Leader", "Replicas", ...(health ? ["State", "Anchors", "Size"] : [])], rows),
@@ -93,10 +93,11 @@ export class ClusterPage {
   }
 }
 
+/** In the words of `shard list`. */
 function shardState({ leader, report }: Shard): HTMLElement {
   if (report?.quorumLost) return badge("bad", "no quorum");
-  if (!leader) return badge("bad", "no leader");
-  return report?.degraded ? badge("warn", "under-replicated") : badge("good", "healthy");
+  if (!leader) return badge("bad", "electing");
+  return report?.degraded ? badge("warn", "degraded") : badge("good", "ok");
 }
 
 function summary({ health }: Topology): Child[] {

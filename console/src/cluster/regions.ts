@@ -2,6 +2,7 @@
 
 import { durationMs, timestampMs } from "@bufbuild/protobuf/wkt";
 import { DiskState, type Node, NodeState, NodeTrouble } from "../../gen/anchorhold/admin/v1/cluster_service_pb.js";
+import { type Finding, FindingCode, FindingSeverity } from "../../gen/anchorhold/admin/v1/finding_pb.js";
 import type { ZoneHeadroom } from "../../gen/anchorhold/admin/v1/placement_service_pb.js";
 import { type ListRegionsResponse, RegionPolicy } from "../../gen/anchorhold/admin/v1/region_service_pb.js";
 import { ReplicaRole } from "../../gen/anchorhold/v1/common_pb.js";
@@ -12,9 +13,20 @@ import { zoneKey, type Zones, zoneTitle } from "../zones.js";
 import { nodeTone, type Tone } from "./history.js";
 
 const REPLICAS_SHOWN_MAX = 24;
+const PROBLEMS_SHOWN_MAX = 3;
 
 export function badge(tone: Tone, text: string): HTMLElement {
   return el(`span.badge.${tone}`, text);
+}
+
+/** Gives a badge the messages of its findings as a tooltip. */
+export function withFindings(element: HTMLElement, findings: Finding[] = []): HTMLElement {
+  return findings.length > 0 ? withAttributes(element, { title: findings.map((it) => it.message).join("\n") }) : element;
+}
+
+/** A partial view is a problem of the node that serves this page, and the summary shows it. */
+function problemsOf({ findings }: Node): Finding[] {
+  return findings.filter((it) => it.severity !== FindingSeverity.NOTICE && it.code !== FindingCode.PARTIAL_VIEW);
 }
 
 export function regionCards(topology: Topology, placement: Placement | undefined, zones: Zones): HTMLElement[] {
@@ -54,8 +66,9 @@ function protection(name: string, regions: ListRegionsResponse | undefined): Chi
 function zoneCard(zone: Place, places: Place[], topology: Topology, headroom: ZoneHeadroom | undefined, color: string): HTMLElement {
   const nodes = topology.health?.nodes.filter((node) => zoneKey(node) === zoneKey(zone));
   const up = nodes?.filter((node) => nodeTone(node.state) !== "bad").length;
-  const tone = up === 0 ? "bad" : up === nodes?.length ? "good" : "warn";
-  const state = { good: "healthy", warn: `${up ?? 0} of ${places.length} nodes up`, bad: "down" }[tone];
+  const isUp = up === nodes?.length;
+  const tone = up === 0 ? "bad" : isUp && !nodes?.some((node) => problemsOf(node).length > 0) ? "good" : "warn";
+  const state = { good: "healthy", warn: isUp ? "degraded" : `${up ?? 0} of ${places.length} nodes up`, bad: "down" }[tone];
   const card = el(up === 0 ? "section.card.zone.down" : "section.card.zone",
     el("header", el("h3", swatch(color), zoneTitle(zone)), nodes && badge(tone, state)),
     ...places.map((place) => nodeRow(place, nodes?.find((it) => it.nodeId === place.id), topology)),
@@ -99,5 +112,6 @@ function nodeRow(place: Place, node: Node | undefined, topology: Topology): HTML
     ]),
     ...(node?.troubles ?? []).map((trouble) => badge("warn", words(NodeTrouble[trouble]))),
     node?.troubles.length === 0 && node.disk > DiskState.NORMAL && badge("warn", `disk ${words(DiskState[node.disk])}`),
+    ...(node ? problemsOf(node) : []).slice(0, PROBLEMS_SHOWN_MAX).map(({ message }) => el("p.hint", message)),
   );
 }
