@@ -42,6 +42,10 @@ async fn the_last_of_three_nodes_says_everywhere_that_the_quorum_is_lost() {
         assert_eq!((&shard["state"], &shard["leader_node_id"]), (&"no quorum".into(), &0.into()));
     }
     assert_eq!(shell.json(&["shard", "show", "0"])["quorum_lost"], true);
+    for command in ["zone list", "cluster headroom", "region status", "node why-blocked 2"] {
+        let ran = shell.run(&Vec::from_iter(command.split(' ')));
+        assert!(String::from_utf8_lossy(&ran.stderr).contains("this view is partial"), "{ran:?}");
+    }
     shell.fails(&["anchor", "put", "--lat=1", "--lon=2", "--timeout=3"], 6, "quorum lost");
     shell.fails(&["node", "drain", "1", "--timeout=3"], 6, "restart those nodes");
 

@@ -359,7 +359,9 @@ pub(crate) async fn zone(args: ZoneArgs) -> anyhow::Result<()> {
 }
 
 async fn list_zones(context: &Context) -> anyhow::Result<()> {
-    let zones = context.admin()?.list_zones(admin_v1::ListZonesRequest {}).await?.zones;
+    let admin = context.admin()?;
+    let zones =
+        findings::with_view(&admin, admin.list_zones(admin_v1::ListZonesRequest {})).await?.zones;
     let views: Vec<ZoneView> = zones.into_iter().map(ZoneView::from).collect();
     output::print(context.output, &views, || {
         let rows = views.iter().map(|zone| {

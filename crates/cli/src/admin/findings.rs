@@ -76,3 +76,10 @@ pub(super) async fn fetch(admin: &AdminClient, code: Code) -> Vec<Finding> {
     let all = status.map(|status| of_status(&status)).unwrap_or_default();
     all.into_iter().filter(|finding| finding.code() == code).collect()
 }
+
+/// Awaits a response that has no findings, and says so if the node's view is partial.
+pub(super) async fn with_view<T>(admin: &AdminClient, call: impl Future<Output = T>) -> T {
+    let (response, partial) = tokio::join!(call, fetch(admin, Code::PartialView));
+    tell(views(&partial).iter());
+    response
+}

@@ -216,7 +216,15 @@ async fn wait_for(admin: &AdminClient, node_id: u64, goal: Goal) -> anyhow::Resu
 pub(crate) async fn why_blocked(context: &Context, node: &str) -> anyhow::Result<()> {
     let admin = context.admin()?;
     let admin_v1::Node { node_id, leaving, .. } = find_node(context, node).await?;
-    let departure = admin.explain_node(admin_v1::ExplainNodeRequest { node_id }).await?;
+    let departure = super::findings::with_view(
+        &admin,
+        admin.explain_node(admin_v1::ExplainNodeRequest { node_id }),
+    )
+    .await?;
+    // Nobody knows what a silent node leads, so every shard without a known leader counts.
+    let is_silent =
+        matches!(departure.state(), admin_v1::NodeState::Suspect | admin_v1::NodeState::Down);
+    let leads = if is_silent { "may lead" } else { "leads" };
     let goal = if departure.for_drain { "drain" } else { "decommission" };
     let goal_text = match (departure.for_drain, departure.leaders, departure.replicas) {
         (true, 0, _) if departure.quorum_risk.is_some() => "drain: not safe to stop".to_owned(),
@@ -241,7 +249,7 @@ pub(crate) async fn why_blocked(context: &Context, node: &str) -> anyhow::Result
         let mut facts = vec![
             ("node", NodeId(node_id).to_string()),
             ("goal", goal_text),
-            ("leads", words::count(view.leaders, "shard")),
+            (leads, words::count(view.leaders, "shard")),
             ("holds", words::count(view.replicas, "replica")),
             ("moving", view.moving.to_string()),
             ("next", view.ready.to_string()),

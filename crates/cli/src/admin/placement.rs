@@ -457,7 +457,10 @@ impl HeadroomView {
 /// # Errors
 /// As the cluster says.
 pub(crate) async fn headroom(context: &Context) -> anyhow::Result<()> {
-    let zones = context.admin()?.get_headroom(admin_v1::GetHeadroomRequest {}).await?.zones;
+    let admin = context.admin()?;
+    let zones = findings::with_view(&admin, admin.get_headroom(admin_v1::GetHeadroomRequest {}))
+        .await?
+        .zones;
     let views: Vec<HeadroomView> = zones
         .into_iter()
         .map(|zone| HeadroomView {

@@ -236,6 +236,7 @@ async fn a_pair_keeps_a_copy_switches_over_and_back_and_serves_local_reads_witho
     }
     let stopped = now(&cluster, 3);
     check_home_is_unavailable(&cluster, &key, &ids).await;
+    assert!(cluster.problems().await.unwrap()[0].contains("region failover"));
     let listed = list(&cluster, 4).await;
     let north = &listed.regions[0];
     assert_eq!((north.nodes, north.nodes_answering, north.shards_served), (3, 0, 0));

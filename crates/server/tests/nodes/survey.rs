@@ -128,7 +128,11 @@ fn cut_beside_leaders(cluster: &Cluster, network: &Network) -> [usize; 3] {
 #[ignore = "slow: a voter counts as stalled only after 10 s"]
 async fn beside_a_cut_link_all_nodes_name_the_same_degraded_shards() {
     let (cluster, network, key) = start(8).await;
-    let [.., third] = cut_beside_leaders(&cluster, &network);
+    let [one, _, third] = cut_beside_leaders(&cluster, &network);
+    // Also before the cut is noticed.
+    let mut clusters = ClusterServiceClient::new(cluster.authorized(one, ADMIN_KEY));
+    let status = clusters.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await.unwrap();
+    assert!(!has(&status.get_ref().findings, Code::NodeSilent), "{status:?}");
     for (latitude, longitude) in cluster.points_in_all_shards().into_values() {
         let create = v1::CreateAnchorRequest::from(geo(latitude, longitude, 0.0));
         cluster.anchors(third, &key).create_anchor(create).await.unwrap();

@@ -81,7 +81,9 @@ pub(super) struct FailoverView {
 /// As the cluster says; exit code 3 with `check` if a region's accounts are not protected as set.
 pub(super) async fn run(context: &Context, check: bool, accounts: bool) -> anyhow::Result<()> {
     let request = admin_v1::ListRegionsRequest { with_accounts: accounts };
-    let view = StatusView::new(context.admin()?.list_regions(request).await?, accounts);
+    let admin = context.admin()?;
+    let listed = crate::admin::findings::with_view(&admin, admin.list_regions(request)).await?;
+    let view = StatusView::new(listed, accounts);
     output::print(context.output, &view, || view.text())?;
     let risks: Vec<String> = view.regions.iter().filter_map(RegionView::risk).collect();
     if check && !risks.is_empty() {

@@ -1,7 +1,7 @@
 //! Takes a survey: asks each node for its report, its links, its disk and its settings.
 //!
 //! A node that is silent here is also asked through others, so that both ends of a cut link find what a
-//! third node finds. All routes are tried at once, and a dead node costs one timeout.
+//! third node finds. Its routes are tried at once, and a dead node costs one timeout.
 //!
 //! Not here: what follows from the answers (`cluster_status`).
 
@@ -23,6 +23,8 @@ use crate::scheduler::{delivery, disk_probe, links, settings};
 
 /// Nodes through which a silent one is asked, at most.
 const RELAYS_MAX: usize = 3;
+/// A node that is not yet known to be silent is asked through them after this time.
+const RELAY_DELAY: Duration = Duration::from_millis(500);
 
 /// What one node has answered.
 #[derive(Default)]
@@ -107,14 +109,19 @@ impl Collector<'_> {
 
     async fn by_any_route(&self, node: NodeId) -> Answers {
         let (core, mut routes) = (self.core, vec![None]);
-        if self.disk_wait_max.is_some() && core.host.is_silent(node) {
-            let is_silent = |node| core.host.is_silent(node);
+        if self.disk_wait_max.is_some() {
+            let is_silent = |other| other == node || core.host.is_silent(other);
             let relays = relays(&core.catalog(), core.place.node, node, &is_silent);
             routes.extend(relays.into_iter().map(Some));
         }
         let mut tries = FuturesUnordered::new();
         for via in routes {
-            tries.push(self.by_route(node, via));
+            tries.push(async move {
+                if via.is_some() && !core.host.is_silent(node) {
+                    tokio::time::sleep(RELAY_DELAY).await;
+                }
+                self.by_route(node, via).await
+            });
         }
         let (mut best, mut reached_by) = (Answers::default(), None);
         while best.rank().contains(&false)

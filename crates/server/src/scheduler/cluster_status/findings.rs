@@ -20,6 +20,7 @@ use crate::scheduler::lost_nodes::Size;
 use crate::scheduler::settings;
 
 const PAUSED: &str = "the scheduler is paused and repairs nothing: `anchorhold scheduler resume`";
+const FAILOVER: &str = ". If a paired region is lost, use `anchorhold region failover` instead";
 const NOT_FINALIZED: &str = "the upgrade is not finalized, so nodes can still be rolled back; \
     once all run the new release, `anchorhold cluster finalize` enables its new features";
 
@@ -146,12 +147,16 @@ impl Survey {
             finding::new(Severity::Unavailable, Code::Electing, on_shards(&electing), message)
         });
         let lost = loss.describe().map(|what| {
+            let class = |shard| self.catalog.classes.get(&self.catalog.shards.get(shard)?.class);
+            let is_paired =
+                loss.shards.iter().filter_map(class).any(|it| it.copy_region().is_some());
+            let failover = if is_paired { FAILOVER } else { "" };
             let subject = on_shards(&Vec::from_iter(loss.shards));
             finding::new(
                 Severity::Unavailable,
                 Code::QuorumLost,
                 subject,
-                format!("{what}. {REMEDY}"),
+                format!("{what}. {REMEDY}{failover}"),
             )
         });
         lost.into_iter().chain(election).collect()
