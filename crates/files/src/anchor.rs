@@ -6,6 +6,7 @@ mod pose;
 mod signs;
 mod orientation;
 mod audience;
+mod list;
 mod values;
 
 use std::collections::btree_map::Entry;
@@ -102,7 +103,8 @@ impl<'a> Anchors<'a> {
         }
         fields.sort()?;
         let alias = fields.alias()?;
-        let anchor = fields.into_anchor(point?)?;
+        let mut anchor = fields.into_anchor(point?)?;
+        mapping.renumber(&mut anchor);
         if self.coverage.orientation.is_none() {
             orientation::note_unused(record, &self.rotations, line, &mut self.findings);
         }
@@ -136,6 +138,16 @@ fn has_export_id(record: &Record<'_>, is_update: bool) -> bool {
 }
 
 impl Mapping {
+    /// Moves the ids of an anchor and of its links' targets to `account`, if that is set.
+    fn renumber(&self, anchor: &mut v1::Anchor) {
+        let Some(account) = self.account else { return };
+        for id in anchor.links.iter_mut().map(|link| &mut link.anchor_id).chain([&mut anchor.id]) {
+            if let Some((_, rest)) = id.split_once('-') {
+                *id = format!("{:08x}-{rest}", account.0);
+            }
+        }
+    }
+
     /// The anchor that these named values are, as if they were a row of a file.
     ///
     /// # Errors
@@ -226,6 +238,21 @@ impl<'r> Fields<'r, '_> {
         Ok(())
     }
 
+    /// Counts a row that becomes public because `--column` passes over its audience.
+    fn audience(&mut self) -> Result<Vec<String>, Fault> {
+        let hint = || "correct it; --column audience= would make all anchors public".to_owned();
+        let read = self.take(Field::Audience).map(|it| audience::read(it.1, self.is_export));
+        let audience = read.transpose().map_err(|fault| fault.or_hint(hint))?.unwrap_or_default();
+        if audience.is_empty() && self.columns.is_given(Field::Audience) {
+            let is_exported_feature = self.is_export && self.record.is_feature;
+            let is_dropped = self.record.cells.iter().any(|(name, value)| {
+                names::is_audience(name, is_exported_feature) && audience::is_meant(value)
+            });
+            self.events.extend(is_dropped.then_some(Event::MadePublic));
+        }
+        Ok(audience)
+    }
+
     /// Links name ids, so they hold only where ids are kept.
     fn links(&mut self) -> Result<Vec<v1::Link>, Fault> {
         let links = self.optional(Field::Links, |_, it| values::links(it.1))?.unwrap_or_default();
@@ -269,9 +296,7 @@ impl<'r> Fields<'r, '_> {
             creator: self
                 .optional(Field::Creator, |_, it| values::creator(it.1))?
                 .unwrap_or_default(),
-            audience: self
-                .optional(Field::Audience, |fields, it| audience::read(it.1, fields.is_export))?
-                .unwrap_or_default(),
+            audience: self.audience()?,
             links: self.links()?,
             create_time: self.create_time(),
             feature_map: self
@@ -290,10 +315,11 @@ impl<'r> Fields<'r, '_> {
             if is_object {
                 fields.events.push(Event::TagsObject);
                 fields.coverage.fields[Field::Tags as usize] = false;
+                return values::tags(Vec::new(), &mapping.tags);
             }
-            values::tags(Some(value).filter(|_| !is_object), &mapping.tags)
+            values::tags(values::entries(value, fields.record.has_export_header)?, &mapping.tags)
         })?;
-        anchor.tags = tags.map_or_else(|| values::tags(None, &mapping.tags), Ok)?;
+        anchor.tags = tags.map_or_else(|| values::tags(Vec::new(), &mapping.tags), Ok)?;
         for (name, value) in &mapping.properties {
             if self.properties.entry(name.clone()).or_insert_with(|| value.clone()) != value {
                 self.findings.count_with(Event::OwnValue, self.line, || shown(name));

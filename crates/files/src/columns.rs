@@ -339,9 +339,7 @@ impl<'a> Columns<'a> {
             if shape.is_feature { name == names::FEATURE_ALIAS } else { names::is_alias(name) };
         // Also in a file that was edited and is no export any more: as a property it would protect nothing.
         // Where no value is an audience, the name is `misnamed`.
-        let is_property = shape.is_feature && shape.is_export;
-        let is_audience = name == names::FEATURE_AUDIENCE
-            || !is_property && ["audience", "audiences"].contains(&names::key(name).as_str());
+        let is_audience = names::is_audience(name, shape.is_feature && shape.is_export);
         // Someone has tidied the header of an export, as in `Create Time`.
         let is_export_time = self.mapping.updates
             && shape.is_export

@@ -36,6 +36,7 @@ pub struct Column {
 /// Something about a row that is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Event {
+    MadePublic,
     Height,
     NoHeight,
     Copy,
@@ -232,6 +233,10 @@ impl Findings {
                 format!("no height in {rows}: stored at 0 m, which may be far from the others")
             }
             Event::NoHeight => self.no_heights(),
+            Event::MadePublic => format!(
+                "--column leaves out the audience of {rows}: {} will be public, unless stored already",
+                counted(tally.rows, "anchor")
+            ),
             Event::Copy => format!(
                 "the file is an export: without --keep-ids, {count} will be stored as copies with \
                  new ids"

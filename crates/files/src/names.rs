@@ -293,3 +293,9 @@ fn is_one_of(key: &str, words: &[&str], units: &[&str]) -> bool {
     let mut rests = stems.flat_map(|stem| words.iter().filter_map(|word| stem.strip_prefix(word)));
     rests.any(|rest| units.contains(&rest))
 }
+
+/// Whether a name is that of an audience. In an exported feature, `audience` is a property.
+pub(crate) fn is_audience(name: &str, is_exported_feature: bool) -> bool {
+    name == FEATURE_AUDIENCE
+        || !is_exported_feature && ["audience", "audiences"].contains(&key(name).as_str())
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use anchorhold_model::AccountNumber;
 use clap::ValueEnum;
 use encoding_rs::Encoding;
 
@@ -67,6 +68,8 @@ pub struct Mapping {
     pub tags: Vec<String>,
     /// Whether anchors keep the ids that the file gives them.
     pub keeps_ids: bool,
+    /// The account whose number replaces the one in kept ids and links.
+    pub account: Option<AccountNumber>,
     /// If there are any, the only names that become properties. A final `*` matches any ending.
     pub keep: Vec<String>,
     /// Names that are left out. A final `*` matches any ending.

@@ -136,7 +136,10 @@ fn is_formula(text: &str) -> bool {
 
 /// Whether a tag may stand among others with `;` between them. Otherwise they are a JSON list.
 fn is_plain(tag: &str) -> bool {
-    !tag.contains(';') && !tag.starts_with(['[', ESCAPE]) && tag.trim() == tag && !is_formula(tag)
+    !tag.contains(';')
+        && !tag.starts_with(['[', '(', ESCAPE])
+        && tag.trim() == tag
+        && !is_formula(tag)
 }
 
 /// A GeoJSON feature. Properties of the anchor stand at the top, where map software looks; those

@@ -53,6 +53,10 @@ pub struct ImportArgs {
     /// Sends the whole file each time
     #[arg(long)]
     keep_ids: bool,
+    /// With --keep-ids, copy the export of another account: put this account's number into its ids and
+    /// links. Whoever knows an old id then knows the new one
+    #[arg(long, requires = "keep_ids")]
+    renumber: bool,
     /// Change the anchors that have the rows' aliases, and create the others. What the file has no
     /// column for stays as it is
     #[arg(long, conflicts_with_all = ["keep_ids", "progress_file"])]
@@ -124,7 +128,8 @@ pub(crate) struct Imported {
 /// If the file or a row is bad, or the cluster refuses; the message says how to go on.
 pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
-    let source = std::sync::Arc::new(args.source()?);
+    let account = if args.renumber { Some(account_of(&context.client().await?)?) } else { None };
+    let source = std::sync::Arc::new(args.source(account)?);
     let scanned = tokio::task::spawn_blocking({
         let source = source.clone();
         let sorts = !(args.no_sort || args.dry_run || args.keep_ids || args.update);
@@ -280,8 +285,8 @@ async fn restore(
             "the anchors of {} are of account {}, and the key is that of account {}",
             source.name, owner.0, account.0
         );
-        let next =
-            "use a key of that account; `anchorhold account create NAME --number N` makes one";
+        let next = "add --renumber to copy them, or use a key of that account; `anchorhold account \
+                    create NAME --number N` makes one";
         return Err(Failure::new(Exit::Usage, problem, next).into());
     }
     lay_out(context, &client, scanned, args.shards).await?;
@@ -308,11 +313,12 @@ async fn restore(
 }
 
 impl ImportArgs {
-    fn source(&self) -> anyhow::Result<Source> {
+    fn source(&self, account: Option<AccountNumber>) -> anyhow::Result<Source> {
         let options = self.reading.options(Mapping {
             properties: self.property.iter().cloned().collect(),
             tags: self.tag.clone(),
             keeps_ids: self.keep_ids,
+            account,
             updates: self.update,
             ..Mapping::default()
         });

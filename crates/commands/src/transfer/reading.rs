@@ -31,7 +31,7 @@ come from the geometry, which must be a Point. KML and KMZ give their placemarks
 waypoints. `--dry-run -o json` shows what would be stored.
 
 Anchors get new ids, unless --keep-ids restores those of an export. Ids begin with the account's
-number: a new cluster's account needs the same one (`account create NAME --number N`).
+number: a new cluster's account needs the same one (`account create NAME --number N`), or --renumber.
 
 A re-run continues where the last one stopped and never stores an anchor twice, as long as the
 progress file beside the import's is there. If every row has an alias, no progress file is needed.";

@@ -21,9 +21,9 @@ pub(super) fn is_meant(value: &Value<'_>) -> bool {
         || text.split([';', ',']).any(names_group)
 }
 
-/// A JSON list in an export is taken as it is: the API allows any name.
+/// A list in an export is taken as it is: the API allows any name.
 pub(super) fn read(value: &Value<'_>, is_export: bool) -> Result<Vec<String>, Fault> {
-    let list = value.list().map(|list| Vec::from_iter(list.iter().map(Value::to_text)));
+    let list = super::list::items(value)?;
     let is_exact = is_export && list.is_some();
     let mut entries = list.unwrap_or_else(|| split(value.as_str()));
     entries.retain(|entry| !entry.is_empty());
@@ -39,7 +39,7 @@ pub(super) fn read(value: &Value<'_>, is_export: bool) -> Result<Vec<String>, Fa
 }
 
 /// Splits at `;`, and at each comma before another entry: other commas are part of a name, as in LDAP. Also
-/// reads the lists of Python and PostgreSQL.
+/// reads the lists of PostgreSQL, and Python's sets and tuples.
 fn split(text: &str) -> Vec<String> {
     let text = text.trim();
     let inside = |(open, close)| text.strip_prefix(open)?.strip_suffix(close);

@@ -7,6 +7,7 @@ use anchorhold_proto::convert::links_from_wire;
 use anchorhold_proto::{limits, v1};
 use prost_types::Timestamp;
 
+use super::list;
 use crate::error::{Fault, quoted, shown};
 use crate::names::Field;
 use crate::number::Numbers;
@@ -32,6 +33,7 @@ pub(super) fn is_meant_as(field: Field, value: &Value<'_>) -> Option<bool> {
         }
         Field::Quality => number().is_some_and(|quality| (0.0..=1.0).contains(&quality)),
         Field::Space => number().is_some(),
+        Field::Orientation if text.starts_with("(4:") => true,
         Field::Orientation | Field::Properties | Field::FeatureMap => text.starts_with(['[', '{']),
         // Not a dictionary of Python, nor PostgreSQL's hstore.
         Field::Tags if text.starts_with("{'") || text.contains("\"=>\"") => {
@@ -79,7 +81,8 @@ pub(super) fn orientation(name: &str, value: &Value<'_>) -> Result<v1::Quaternio
             // Protobuf's JSON leaves zeros out.
             AXES.iter().map(|axis| member(&object, axis).map_or(Some(0.0), number)).collect()
         }
-        _ => value.list().and_then(|list| list.iter().map(number).collect()),
+        _ => list::items(value)?
+            .and_then(|list| list.iter().map(|it| it.trim().parse().ok()).collect()),
     };
     let described = || format!("{} {}", shown(name), quoted(value.as_str()));
     let Some(&[x, y, z, w]) = numbers.as_deref() else {
@@ -137,14 +140,12 @@ pub(super) fn creator(value: &Value<'_>) -> Result<String, Fault> {
     Ok(creator)
 }
 
-/// The entries of a list, of the JSON text of one, or of a text with `;` between them.
-fn entries(value: &Value<'_>) -> Vec<String> {
-    let mut entries: Vec<String> = match value.list() {
-        Some(list) => list.iter().map(Value::to_text).collect(),
-        None => value.as_str().split(';').map(|entry| entry.trim().to_owned()).collect(),
-    };
-    entries.retain(|entry| !entry.is_empty());
-    entries
+/// The items of a list, or of a text with `;` between them. Under the header of `export`, a text in
+/// parentheses is no list of GDAL.
+pub(super) fn entries(value: &Value<'_>, has_export_header: bool) -> Result<Vec<String>, Fault> {
+    let text = value.as_str();
+    let items = if has_export_header && text.starts_with('(') { None } else { list::items(value)? };
+    Ok(items.unwrap_or_else(|| text.split(';').map(|entry| entry.trim().to_owned()).collect()))
 }
 
 pub(super) fn links(value: &Value<'_>) -> Result<Vec<v1::Link>, Fault> {
@@ -155,10 +156,9 @@ pub(super) fn links(value: &Value<'_>) -> Result<Vec<v1::Link>, Fault> {
     links_from_wire(&links).map(|_| links).map_err(|error| Fault::row(error.to_string()))
 }
 
-/// Tags come as [`entries`].
-pub(super) fn tags(value: Option<&Value<'_>>, more: &[String]) -> Result<Vec<String>, Fault> {
-    let mut tags = more.to_vec();
-    tags.extend(value.into_iter().flat_map(entries));
+/// Checks a row's tags together with those of every row.
+pub(super) fn tags(mut tags: Vec<String>, more: &[String]) -> Result<Vec<String>, Fault> {
+    tags.extend_from_slice(more);
     tags.retain(|tag| !tag.is_empty());
     tags.sort();
     tags.dedup();

@@ -377,13 +377,16 @@ impl Search<'_> {
     }
 
     /// The header that the user gave, with the delimiter that splits the first row into as many cells.
+    /// Of several, that which gives the most lines a position.
     fn given(&self, names: &str, first: usize) -> Header {
-        let header = Header::parse(&[names], Cells::new(',', false), &self.columns);
+        let mut header = Header::parse(&[names], Cells::new(',', false), &self.columns);
         let row = self.head[first..].iter().find(|line| !is_blank(line));
         let delimiter = self.delimiters.iter().min_by_key(|delimiter| {
             let mut cells = Cells::new(**delimiter, self.dialect.plain_quotes);
             cells.push(row.map_or("", |row| row));
-            cells.len().abs_diff(header.width)
+            header.delimiter = **delimiter;
+            let rows = self.head[first..].iter().filter(|line| header.looks_like_row(line));
+            (cells.len().abs_diff(header.width), Reverse(rows.count()))
         });
         Header { delimiter: delimiter.copied().unwrap_or(','), lines: 0, ..header }
     }

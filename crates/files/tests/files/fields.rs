@@ -162,13 +162,14 @@ fn an_audience_is_a_field_if_a_value_is_one() {
         "group:day\ngroup:night",
         "creator only",
         "staff, group:kin",
-        "['creator' 'group:kin']",
+        "['creator' group:kin]",
         r#"["group:day, group:night"]"#,
     ] {
         with(mistyped).gives(&["2! audience"]);
     }
     for list in [
         "creator, group:a b",
+        "['creator' 'group:a b']",
         "['creator', 'group:a b']",
         r#"{creator,"group:a b"}"#,
         "group:a b,creator,",

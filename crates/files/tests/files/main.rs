@@ -7,6 +7,7 @@ mod tables;
 mod json;
 mod markup;
 mod fields;
+mod lists;
 mod positions;
 mod surveys;
 mod aliases;

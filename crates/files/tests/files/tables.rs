@@ -125,3 +125,14 @@ fn the_format_is_told_by_the_name() {
     );
     assert_eq!([of("a.xlsx"), of("a.gz"), of("-")], [None; 3]);
 }
+
+#[test]
+fn without_a_header_the_delimiter_that_gives_a_position_wins() {
+    for (text, row) in [
+        ("Gate;6,6012;46,5034\n", "1: 46.5034 6.6012 0 name=Gate"),
+        ("Gate\t6,601\t46,503\n", "1: 46.503 6.601 0 name=Gate"),
+        ("a;b;c,6.5,46.5\n", "1: 46.5 6.5 0 name=a;b;c"),
+    ] {
+        csv(text).dialect(|it| it.header = Some("name,lon,lat".into())).gives(&[row]);
+    }
+}
