@@ -148,7 +148,7 @@ async fn start_and_show(args: DemoArgs) -> anyhow::Result<()> {
         regions.set_up(&demo.admin).await?;
     }
     let found = demo.first_query().await?;
-    narrate(args.output, &banner::text(&demo, &found, args.data_dir.is_none())?)?;
+    narrate(args.output, &banner::text(&demo, &found, args.data_dir.is_none()).await?)?;
     let mut view = banner::View::new(&demo, found)?;
     if args.regions.is_none() && demo.fenced.is_empty() {
         match localize::run(&demo.client, demo.cluster.data_dir()).await {

@@ -14,6 +14,7 @@ mod closed;
 mod commands;
 mod copies;
 mod damaged_maps;
+mod demo;
 mod device;
 mod docs;
 mod drill;

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anchorhold_commands::anchor::locate::Found;
 use anchorhold_commands::context::output::{counted, facts, table, thousands};
 use anchorhold_commands::context::quoted;
+use anchorhold_model::NodeId;
 use anyhow::Context as _;
 use serde::Serialize;
 
@@ -81,19 +82,23 @@ impl View {
 ///
 /// # Errors
 /// If the cluster's state cannot be read.
-pub(super) fn text(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Result<String> {
+pub(super) async fn text(demo: &Demo, found: &Found, is_temporary: bool) -> anyhow::Result<String> {
     let state = demo.cluster.state()?;
     let ca_file = state.ca_file();
     let has_regions = state.nodes.iter().any(|node| node.region != state.nodes[0].region);
+    // The console and `cluster status` name nodes by their ids. A node that is not listed gets none.
+    let members = demo.admin.list_nodes(Default::default()).await.unwrap_or_default().nodes;
     let nodes = state.nodes.iter().map(|node| {
+        let member = members.iter().rfind(|it| it.peer_address == node.peer_address.to_string());
+        let id = member.map(|it| NodeId(it.node_id).to_string()).unwrap_or_default();
         let client =
             if ca_file.is_some() { node.endpoint() } else { node.client_address.to_string() };
         let region = if has_regions { format!("{}, ", node.region) } else { String::new() };
         let name = format!("{} ({region}zone {})", node.name, node.zone);
-        [name, client, format!("{}/metrics", node.http_port().url())]
+        [name, id, client, format!("{}/metrics", node.http_port().url())]
     });
     let count = counted(state.nodes.len() as u64, "node");
-    let nodes = table(["NODE", "CLIENTS", "METRICS"], nodes);
+    let nodes = table(["NODE", "ID", "CLIENTS", "METRICS"], nodes);
     let kept = if is_temporary { " (removed at the end; keep it by --data-dir)" } else { "" };
     let data_dir = format!("{}{kept}", demo.cluster.data_dir().display());
     let endpoints = Vec::from_iter(state.nodes.iter().map(|node| node.endpoint()));

@@ -59,7 +59,7 @@ pub(super) async fn load(
     let name = format!("anchors-{}.progress", identity.digest.get(..8).unwrap_or_default());
     let mut ledger = Ledger::open(&cluster.data_dir().join(name), &identity)?;
     let mut stored = 0;
-    if !ledger.is_complete() {
+    if !ledger.is_complete() && scanned.rows != 0 {
         lay_out(&admin.with_deadline(BATCH_DEADLINE), &client, &scanned).await?;
         let started = Instant::now();
         let importer = Client::connect(for_batches(config(api_key))).await?;
@@ -72,9 +72,11 @@ pub(super) async fn load(
         tell(&format!("loaded {} in {seconds:.1} s", counted(stored, "anchor")));
     }
     let near = match args.anchors {
+        Some(_) if scanned.rows != 0 => first_point(&client).await?,
         // Zurich main station.
-        None => v1::GeoPoint { latitude_deg: 47.3779, longitude_deg: 8.5403, height_m: 408.0 },
-        Some(_) => first_point(&client).await?,
+        Some(_) | None => {
+            v1::GeoPoint { latitude_deg: 47.3779, longitude_deg: 8.5403, height_m: 408.0 }
+        }
     };
     Ok(Demo { cluster, fenced, admin, client, scanned, stored: usize::try_from(stored)?, near })
 }

@@ -1,0 +1,25 @@
+//! The demo as an app's tests use it.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
+
+use anchorhold_tests::binary::anchorhold;
+use anchorhold_tests::cluster::reserve_nodes;
+use rustix::process::{Pid, Signal, kill_process};
+
+#[tokio::test]
+async fn a_demo_starts_without_anchors_and_gives_each_node_its_id() {
+    let (_permit, directory) = (reserve_nodes(3).await, tempfile::tempdir().unwrap());
+    std::fs::write(directory.path().join("none.csv"), "lat,lon\n").unwrap();
+    let mut command = Command::new(anchorhold().unwrap());
+    command.args(["demo", "--anchors=none.csv", "--data-dir=data"]).current_dir(directory.path());
+    command.env("XDG_RUNTIME_DIR", directory.path()).stdout(Stdio::piped());
+    let mut demo = command.spawn().unwrap();
+    let lines = BufReader::new(demo.stdout.as_mut().unwrap()).lines().map_while(Result::ok);
+    let nodes = lines.filter(|line| line.ends_with("/metrics")).take(3);
+    let mut ids = Vec::from_iter(nodes.map(|it| it.split_whitespace().nth(3).unwrap().to_owned()));
+    kill_process(Pid::from_child(&demo), Signal::INT).unwrap();
+    demo.wait().unwrap();
+    ids.sort();
+    assert_eq!(ids, ["n1", "n2", "n3"]);
+}
