@@ -82,8 +82,8 @@ fn derive_json(config: &mut Config, descriptors: &FileDescriptorSet) {
                 }
             } else if field.proto3_optional() || field.r#type() == Type::Message && !is_list {
                 add(field.name(), "skip_serializing_if = \"Option::is_none\"");
-            } else if field.name() == "feature_map_format" {
-                // A node of 0.4.0 refuses the field in JSON.
+            } else if ["feature_map_format", "expression", "order_by"].contains(&field.name()) {
+                // A node of an earlier release refuses the field in JSON.
                 add(field.name(), "skip_serializing_if = \"String::is_empty\"");
             }
             let module = match (field.r#type(), kind) {

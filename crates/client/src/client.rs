@@ -81,6 +81,7 @@ macro_rules! served {
 served! {
     CreateAnchorResponse BatchCreateAnchorsResponse GetAnchorResponse BatchGetAnchorsResponse
     UpdateAnchorResponse DeleteAnchorResponse ListAnchorsResponse LocateResponse LocalizeResponse
+    CountAnchorsResponse
     SetFeatureMapResponse GetFeatureMapResponse DeleteFeatureMapResponse BatchDeleteAnchorsResponse
     HostAnchorResponse
 }
@@ -170,7 +171,7 @@ impl Client {
         &self,
         mut request: v1::BlockSubjectRequest,
     ) -> Result<v1::BlockSubjectResponse, ClientError> {
-        self.require(Some("blocking a subject")).await?;
+        self.require(Some((features::FORMAT_4, "blocking a subject"))).await?;
         self.name(&mut request.request_id);
         let (method, body) = (method::BLOCK_SUBJECT, request.encode_to_vec().into());
         let request_id = Some(request.request_id.as_str());
@@ -409,7 +410,7 @@ impl Client {
         &self,
         mut request: v1::ListAnchorsRequest,
     ) -> Result<v1::ListAnchorsResponse, ClientError> {
-        self.require(features::of_filter(request.filter.as_ref())).await?;
+        self.require(features::of_listing(&request)).await?;
         self.demand(&mut request.read)?;
         self.read(method::LIST_ANCHORS, read_target(None, request.read.as_ref()), &request).await
     }
@@ -417,6 +418,19 @@ impl Client {
     /// Lists all anchors, page by page.
     pub fn list_all(&self, request: v1::ListAnchorsRequest) -> AnchorPages {
         AnchorPages::new(self.clone(), request)
+    }
+
+    /// Counts the anchors of one page. [`Client::count_all`] adds up the pages.
+    ///
+    /// # Errors
+    /// As [`Client`] says; NOT_FINALIZED.
+    pub async fn count_anchors(
+        &self,
+        mut request: v1::CountAnchorsRequest,
+    ) -> Result<v1::CountAnchorsResponse, ClientError> {
+        self.require(Some((features::FORMAT_8, "CountAnchors"))).await?;
+        self.demand(&mut request.read)?;
+        self.read(method::COUNT_ANCHORS, read_target(None, request.read.as_ref()), &request).await
     }
 
     /// Follows the changes of anchors. Nothing is sent before the first [`Watch::next`].
@@ -450,7 +464,7 @@ impl Client {
         &self,
         mut request: v1::LocalizeRequest,
     ) -> Result<v1::LocalizeResponse, ClientError> {
-        self.require(features::of_filter(request.filter.as_ref())).await?;
+        self.require(features::of_localize(&request)).await?;
         self.demand(&mut request.read)?;
         let key = match &request.prior {
             None | Some(v1::localize_request::Prior::Radio(_)) => None,
@@ -499,7 +513,7 @@ impl Client {
         &self,
         mut request: v1::HostAnchorRequest,
     ) -> Result<v1::HostAnchorResponse, ClientError> {
-        self.require(Some("HostAnchor")).await?;
+        self.require(Some((features::FORMAT_4, "HostAnchor"))).await?;
         let is_given = self.name(&mut request.request_id);
         let subject = Subject::Places(request.anchor.as_slice());
         let naming = Naming { request_id: &request.request_id, is_given, subject };
@@ -511,7 +525,7 @@ impl Client {
     /// Whether all nodes take JPEG frames, links and `HostAnchor`. Not if a proxy withholds the answer.
     pub(crate) async fn has_format_4(&self) -> Result<bool, ClientError> {
         use tonic::Code::{PermissionDenied, Unimplemented};
-        match features::has_format_4(&self.transport, self.deadline).await {
+        match features::has_format(&self.transport, features::FORMAT_4, self.deadline).await {
             Err(error) if matches!(error.code(), Unimplemented | PermissionDenied) => Ok(false),
             answer => answer,
         }

@@ -31,8 +31,8 @@ struct State {
     foreign: BTreeSet<String>,
     /// Whether requests ask for the data of fenced nodes.
     is_salvage: bool,
-    /// Whether the chosen cluster is known to have format 4.
-    has_format_4: bool,
+    /// The formats that the chosen cluster is known to have.
+    formats: BTreeSet<&'static str>,
 }
 
 /// A channel whose requests name the chosen cluster.
@@ -63,12 +63,12 @@ impl ClusterChoice {
         }
     }
 
-    pub(crate) fn has_format_4(&self) -> bool {
-        self.0.read().has_format_4
+    pub(crate) fn has_format(&self, name: &str) -> bool {
+        self.0.read().formats.contains(name)
     }
 
-    pub(crate) fn note_format_4(&self) {
-        self.0.write().has_format_4 = true;
+    pub(crate) fn note_format(&self, name: &'static str) {
+        self.0.write().formats.insert(name);
     }
 
     pub(crate) fn is_made(&self) -> bool {
@@ -100,7 +100,7 @@ impl ClusterChoice {
         }
         if state.endpoints.is_subset(&state.foreign) {
             tracing::warn!("all endpoints belong to another cluster now, which is used instead");
-            (state.chosen, state.foreign, state.has_format_4) = (None, BTreeSet::new(), false);
+            (state.chosen, state.foreign, state.formats) = Default::default();
         }
         is_failure
     }

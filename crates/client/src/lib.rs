@@ -62,6 +62,7 @@ mod cluster;
 mod codec;
 mod config;
 mod connection;
+mod count;
 mod redial;
 #[cfg(feature = "device")]
 mod device;

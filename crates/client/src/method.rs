@@ -92,6 +92,7 @@ methods! {
     GET_FEATURE_MAP = Read "/anchorhold.v1.AnchorService/GetFeatureMap";
     DELETE_FEATURE_MAP = Write "/anchorhold.v1.AnchorService/DeleteFeatureMap";
     LIST_ANCHORS = Read "/anchorhold.v1.AnchorService/ListAnchors";
+    COUNT_ANCHORS = Read "/anchorhold.v1.AnchorService/CountAnchors";
     LOCATE = Read "/anchorhold.v1.LocateService/Locate" or Locate;
     LOCALIZE = LongRead "/anchorhold.v1.LocalizationService/Localize";
     BUILD_MAP = LongRead "/anchorhold.v1.LocalizationService/BuildMap";

@@ -1,5 +1,6 @@
 //! `anchorhold anchor create|update|put|get|list|count|rm|map`.
 
+mod count;
 mod feature_map;
 pub(crate) mod localize;
 pub mod locate;
@@ -8,7 +9,7 @@ mod map_parts;
 pub mod query;
 pub(crate) mod record;
 mod remove;
-mod selection;
+pub(crate) mod selection;
 pub(crate) mod subject;
 mod watch;
 mod write;
@@ -17,11 +18,12 @@ use anchorhold_client::v1;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 
+use self::count::CountArgs;
 use self::feature_map::MapCommand;
 use self::query::ReadLevel;
 use self::record::AnchorRecord;
 use self::remove::RemoveArgs;
-use self::selection::{CountArgs, Selection};
+use self::selection::Selection;
 use self::write::{CreateArgs, PutArgs, UpdateArgs};
 use crate::context::output::{self, counted, tell};
 use crate::context::{ClientArgs, Context};
@@ -80,6 +82,9 @@ enum AnchorCommand {
 struct ListArgs {
     #[command(flatten)]
     selection: Selection,
+    /// Order by create_time or update_time instead; 'create_time desc' lists the newest first
+    #[arg(long, value_name = "ORDER")]
+    order_by: Option<String>,
     /// Maximum number of anchors to list
     #[arg(long, default_value_t = 100)]
     limit: usize,
@@ -101,7 +106,7 @@ pub(crate) async fn run(args: AnchorArgs) -> anyhow::Result<()> {
         AnchorCommand::Put(args) => show_one(write::put(&context, *args).await?),
         AnchorCommand::Get { ids, consistency } => get(&context, ids, consistency).await,
         AnchorCommand::List(list_args) => list(&context, list_args).await,
-        AnchorCommand::Count(args) => selection::count(&context, args).await,
+        AnchorCommand::Count(args) => count::run(&context, args).await,
         AnchorCommand::Rm(args) => remove::run(&context, args).await,
         AnchorCommand::Map(map_command) => match feature_map::run(&context, map_command).await? {
             Some(anchor) => show_one(anchor),
@@ -137,6 +142,7 @@ async fn get(context: &Context, ids: Vec<String>, level: ReadLevel) -> anyhow::R
 
 async fn list(context: &Context, args: ListArgs) -> anyhow::Result<()> {
     let mut request = args.selection.request(args.consistency)?;
+    request.order_by = args.order_by.unwrap_or_default();
     let client = context.client().await?;
     let mut records: Vec<AnchorRecord> = Vec::new();
     loop {

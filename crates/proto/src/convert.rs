@@ -39,7 +39,7 @@ pub use localize::{LocalizeSpec, Prior, accuracy_warning, localize_from_wire};
 pub use mask::{EITHER_KEY_PREFIX, map_key};
 pub use query::{
     Criterion, ListSpec, LocateSpec, NearAnchorSpec, NearSpec, Place, ReadLevel, ReadSpec,
-    duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,
+    count_from_wire, duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,
 };
 pub use region::{RegionSpec, region_from_wire, space_from_wire, space_to_wire};
 pub use shard::{

@@ -26,6 +26,7 @@ pub mod field;
 mod json;
 pub mod limits;
 pub mod page_token;
+pub mod query;
 pub mod reason;
 mod resume_token;
 #[cfg(feature = "services")]

@@ -44,6 +44,16 @@ pub const TIME_MS_MAX: u64 = 253_402_300_799_999;
 pub const FILTER_PROPERTIES_MAX: usize = 16;
 /// Conditions of one kind in a filter, at most, for tags.
 pub const FILTER_TAGS_MAX: usize = 32;
+/// Bytes of a filter's expression, at most.
+pub const EXPRESSION_BYTES_MAX: usize = 2_048;
+/// Comparisons in an expression, at most.
+pub const EXPRESSION_COMPARISONS_MAX: usize = 32;
+/// Levels of parentheses and `NOT` in an expression, at most.
+pub const EXPRESSION_LEVELS_MAX: usize = 8;
+/// Groups in one page of a count, at most.
+pub const COUNT_GROUPS_MAX: usize = 10_000;
+/// Zoom of the tiles of a count, at most. Such a tile is 2.4 m wide at the equator.
+pub const TILE_ZOOM_MAX: u32 = 24;
 /// Neighbours if the client does not say.
 pub const NEIGHBOURS_DEFAULT: u32 = 10;
 /// Neighbours of one query, at most.

@@ -5,8 +5,10 @@
 //! nothing: whoever makes one up sees what the key in the request may see. The console sets the position
 //! itself, to skip from one local space to the next (`console/src/map/spaces.ts`).
 
+use anchorhold_model::Key;
 use prost::Message;
 
+use crate::query::SortKey;
 use crate::v1::ListAnchorsRequest;
 use crate::{FieldError, Reason, text};
 
@@ -24,6 +26,8 @@ pub struct QueryHash(pub(crate) u64);
 
 const FORMAT: u8 = 1;
 const BYTES: usize = 1 + 8 + 16 + 8;
+/// In an order by time, the position has a rank after its key.
+const ORDERED_BYTES: usize = BYTES + 8;
 
 impl QueryHash {
     /// The hash of a listing of anchors.
@@ -32,6 +36,7 @@ impl QueryHash {
             space: request.space,
             region: request.region,
             filter: request.filter.clone(),
+            order_by: request.order_by.clone(),
             page_size: 0,
             page_token: String::new(),
             read: None,
@@ -51,12 +56,7 @@ impl QueryHash {
 impl PageToken {
     /// The token's text for a query.
     pub fn encode(self, query: QueryHash) -> String {
-        let mut bytes = Vec::with_capacity(BYTES);
-        bytes.push(FORMAT);
-        bytes.extend(query.0.to_be_bytes());
-        bytes.extend(self.after.to_be_bytes());
-        bytes.extend(text::fnv1a(&bytes).to_be_bytes());
-        text::to_hex(&bytes)
+        encode(query, self.after, None)
     }
 
     /// Reads a token that must belong to `query`; `None` for the empty one, which begins at the
@@ -66,32 +66,63 @@ impl PageToken {
     /// PAGE_TOKEN_INVALID if it is damaged, PAGE_TOKEN_MISMATCH if it belongs to another query;
     /// on the field `page_token`.
     pub fn decode(token: &str, query: QueryHash) -> Result<Option<Self>, FieldError> {
-        if token.is_empty() {
-            return Ok(None);
-        }
-        let Some((hash, after)) = parse(token) else {
-            let problem = "damaged, or not made by this service";
-            return Err(FieldError::because(Reason::PageTokenInvalid, "page_token", problem));
-        };
-        if hash != query.0 {
-            let problem = "belongs to another query";
-            return Err(FieldError::because(Reason::PageTokenMismatch, "page_token", problem));
-        }
-        Ok(Some(Self { after }))
+        Ok(decode(token, query)?.map(|(after, _)| Self { after }))
     }
 }
 
-fn parse(token: &str) -> Option<(u64, u128)> {
+impl SortKey {
+    /// The text of the page token that goes on after this place.
+    pub fn encode(self, query: QueryHash) -> String {
+        encode(query, self.key.0, Some(self.rank))
+    }
+
+    /// As [`PageToken::decode`].
+    pub(crate) fn decode(token: &str, query: QueryHash) -> Result<Option<Self>, FieldError> {
+        let Some((key, rank)) = decode(token, query)? else { return Ok(None) };
+        Ok(Some(Self { rank: rank.ok_or_else(damaged)?, key: Key(key) }))
+    }
+}
+
+fn encode(query: QueryHash, after: u128, rank: Option<u64>) -> String {
+    let mut bytes = Vec::with_capacity(ORDERED_BYTES);
+    bytes.push(FORMAT);
+    bytes.extend(query.0.to_be_bytes());
+    bytes.extend(after.to_be_bytes());
+    bytes.extend(rank.into_iter().flat_map(u64::to_be_bytes));
+    bytes.extend(text::fnv1a(&bytes).to_be_bytes());
+    text::to_hex(&bytes)
+}
+
+fn decode(token: &str, query: QueryHash) -> Result<Option<(u128, Option<u64>)>, FieldError> {
+    if token.is_empty() {
+        return Ok(None);
+    }
+    let (hash, after, rank) = parse(token).ok_or_else(damaged)?;
+    if hash != query.0 {
+        let problem = "belongs to another query";
+        return Err(FieldError::because(Reason::PageTokenMismatch, "page_token", problem));
+    }
+    Ok(Some((after, rank)))
+}
+
+fn damaged() -> FieldError {
+    let problem = "damaged, or not made by this service";
+    FieldError::because(Reason::PageTokenInvalid, "page_token", problem)
+}
+
+fn parse(token: &str) -> Option<(u64, u128, Option<u64>)> {
     // Checked before decoding, so that a huge token costs nothing.
-    if token.len() != 2 * BYTES {
+    if ![2 * BYTES, 2 * ORDERED_BYTES].contains(&token.len()) {
         return None;
     }
     let bytes = text::from_hex(token)?;
     let (body, checksum) = bytes.split_last_chunk::<8>()?;
     let (format, body_rest) = body.split_first()?;
-    let (query, after) = body_rest.split_first_chunk::<8>()?;
+    let (query, position) = body_rest.split_first_chunk::<8>()?;
+    let (after, rank) = position.split_first_chunk::<16>()?;
+    let rank = rank.try_into().ok().map(u64::from_be_bytes);
     let is_whole = *format == FORMAT && u64::from_be_bytes(*checksum) == text::fnv1a(body);
-    is_whole.then_some((u64::from_be_bytes(*query), u128::from_be_bytes(after.try_into().ok()?)))
+    is_whole.then_some((u64::from_be_bytes(*query), u128::from_be_bytes(*after), rank))
 }
 
 #[cfg(test)]

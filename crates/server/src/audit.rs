@@ -4,6 +4,8 @@
 //! batch: rotate it by renaming. Invariants: a line holds no secret and no position, because it is built
 //! from named fields and never from an error's message; refusals are limited in rate, and neither they
 //! nor deletes take the queue's room from an administrator's action.
+//!
+//! The resolve log is a second instance, with a file and a queue of its own. Its lines have anchors' ids.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
@@ -31,6 +33,28 @@ const QUEUED_MAX: usize = 8_192;
 /// Refusals that are logged in one second, at most.
 const REFUSALS_PER_SECOND_MAX: u32 = 100;
 
+/// Which log an [`AuditLog`] writes.
+#[derive(Clone, Copy)]
+pub(crate) struct LogKind {
+    setting: &'static str,
+    title: &'static str,
+    metric: &'static str,
+}
+
+impl LogKind {
+    pub(crate) const AUDIT: Self =
+        Self { setting: "audit_log", title: "audit log", metric: name::AUDIT_EVENTS_TOTAL };
+    pub(crate) const RESOLVE: Self = Self {
+        setting: "resolve_log",
+        title: "resolve log",
+        metric: name::RESOLVE_LOG_LINES_TOTAL,
+    };
+
+    fn count(self, result: &'static str, events: usize) {
+        counter!(self.metric, "result" => result).increment(events as u64);
+    }
+}
+
 /// What happened.
 #[derive(Default, Serialize)]
 pub(crate) struct Event {
@@ -48,12 +72,12 @@ pub(crate) struct Event {
 }
 
 #[derive(Serialize)]
-struct Line<'a> {
+struct Line<'a, Fields> {
     time: String,
     node: String,
     event: &'static str,
     #[serde(flatten)]
-    fields: &'a Event,
+    fields: &'a Fields,
     /// Refusals that were left out since the last one that was logged.
     #[serde(skip_serializing_if = "Option::is_none")]
     suppressed: Option<u64>,
@@ -61,6 +85,7 @@ struct Line<'a> {
 
 /// The audit log of one node.
 pub(crate) struct AuditLog {
+    kind: LogKind,
     node: NodeId,
     clock: Arc<dyn Clock>,
     lines: SyncSender<Vec<u8>>,
@@ -76,12 +101,12 @@ struct RefusalWindow {
 }
 
 /// Checks at a node's start that the file can be written, and creates it.
-pub(crate) fn check(path: &Path) -> Result<(), ConfigError> {
-    open(path).map(drop).map_err(|error| unwritable(path, &error))
+pub(crate) fn check(kind: LogKind, path: &Path) -> Result<(), ConfigError> {
+    open(path).map(drop).map_err(|error| unwritable(kind, path, &error))
 }
 
 /// As [`check`], by the permissions of the file or, if there is none yet, of its directory.
-pub(crate) fn check_without_creating(path: &Path) -> Result<(), ConfigError> {
+pub(crate) fn check_without_creating(kind: LogKind, path: &Path) -> Result<(), ConfigError> {
     use rustix::fs::{Access, access};
     use rustix::io::Errno;
     let directory = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -90,22 +115,22 @@ pub(crate) fn check_without_creating(path: &Path) -> Result<(), ConfigError> {
         Err(Errno::NOENT) if !path.as_os_str().is_empty() => access(directory, Access::WRITE_OK),
         allowed => allowed,
     };
-    allowed.map_err(|error| unwritable(path, &io::Error::from(error)))
+    allowed.map_err(|error| unwritable(kind, path, &io::Error::from(error)))
 }
 
-fn unwritable(path: &Path, error: &io::Error) -> ConfigError {
+fn unwritable(kind: LogKind, path: &Path, error: &io::Error) -> ConfigError {
     let problem = format!("cannot append to {}: {error}", path.display());
-    ConfigError { setting: "audit_log", problem }
+    ConfigError { setting: kind.setting, problem }
 }
 
 impl AuditLog {
     /// Starts the writer, which ends when the log is dropped.
-    pub(crate) fn start(path: PathBuf, node: NodeId, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn start(kind: LogKind, path: PathBuf, node: NodeId, clock: Arc<dyn Clock>) -> Self {
         let (lines, receiver) = mpsc::sync_channel(QUEUED_MAX);
         let queued = Arc::<AtomicUsize>::default();
         let written = Arc::clone(&queued);
-        std::thread::spawn(move || write_lines(&path, &receiver, &written));
-        Self { node, clock, lines, queued, refusals: Mutex::default() }
+        std::thread::spawn(move || write_lines(kind, &path, &receiver, &written));
+        Self { kind, node, clock, lines, queued, refusals: Mutex::default() }
     }
 
     /// Logs an administrator's action.
@@ -113,10 +138,15 @@ impl AuditLog {
         self.send("admin_action", event, None);
     }
 
+    /// Logs a call of `Localize`.
+    pub(crate) fn resolve(&self, fields: &Value) {
+        self.send("resolve", fields, None);
+    }
+
     /// Logs a call that deletes anchors or a feature map.
     pub(crate) fn delete(&self, event: &Event) {
         if QUEUED_MAX / 4 * 3 <= self.queued.load(Ordering::Relaxed) {
-            return count("lost", 1);
+            return self.kind.count("lost", 1);
         }
         self.send("delete", event, None);
     }
@@ -132,7 +162,7 @@ impl AuditLog {
             let is_backed_up = QUEUED_MAX / 2 <= self.queued.load(Ordering::Relaxed);
             if REFUSALS_PER_SECOND_MAX <= window.logged || is_backed_up {
                 window.suppressed += 1;
-                return count("suppressed", 1);
+                return self.kind.count("suppressed", 1);
             }
             window.logged += 1;
             std::mem::take(&mut window.suppressed)
@@ -140,22 +170,22 @@ impl AuditLog {
         self.send("refused", &event(), Some(suppressed).filter(|count| 0 < *count));
     }
 
-    fn send(&self, event: &'static str, fields: &Event, suppressed: Option<u64>) {
+    fn send(&self, event: &'static str, fields: &impl Serialize, suppressed: Option<u64>) {
         let (time, node) = (time_to_wire(self.clock.wall()).to_string(), self.node.to_string());
         let Ok(mut line) = serde_json::to_vec(&Line { time, node, event, fields, suppressed })
         else {
-            return count("lost", 1);
+            return self.kind.count("lost", 1);
         };
         line.push(b'\n');
         self.queued.fetch_add(1, Ordering::Relaxed);
         if self.lines.try_send(line).is_err() {
             self.queued.fetch_sub(1, Ordering::Relaxed);
-            count("lost", 1);
+            self.kind.count("lost", 1);
         }
     }
 }
 
-fn write_lines(path: &Path, lines: &Receiver<Vec<u8>>, queued: &AtomicUsize) {
+fn write_lines(kind: LogKind, path: &Path, lines: &Receiver<Vec<u8>>, queued: &AtomicUsize) {
     let mut is_failing = false;
     while let Ok(first) = lines.recv() {
         let batch: Vec<Vec<u8>> =
@@ -164,9 +194,9 @@ fn write_lines(path: &Path, lines: &Receiver<Vec<u8>>, queued: &AtomicUsize) {
         let separator: &[u8] = if is_failing { b"\n" } else { b"" };
         let written = append(path, &[separator, &batch.concat()].concat());
         queued.fetch_sub(batch.len(), Ordering::Relaxed);
-        count(if written.is_ok() { "written" } else { "lost" }, batch.len());
+        kind.count(if written.is_ok() { "written" } else { "lost" }, batch.len());
         if let (Err(error), false) = (&written, is_failing) {
-            tracing::error!(%error, path = %path.display(), "cannot write the audit log; events are lost");
+            tracing::error!(%error, path = %path.display(), "cannot write the {}; events are lost", kind.title);
         }
         is_failing = written.is_err();
     }
@@ -181,10 +211,6 @@ fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)
-}
-
-fn count(result: &'static str, events: usize) {
-    counter!(name::AUDIT_EVENTS_TOTAL, "result" => result).increment(events as u64);
 }
 
 #[cfg(test)]
@@ -212,7 +238,14 @@ mod tests {
         let clock = Arc::new(Seconds(AtomicU64::new(0)));
         let (lines, receiver) = mpsc::sync_channel(QUEUED_MAX);
         let (queued, refusals) = Default::default();
-        let log = AuditLog { node: NodeId(1), clock: clock.clone(), lines, queued, refusals };
+        let log = AuditLog {
+            kind: LogKind::AUDIT,
+            node: NodeId(1),
+            clock: clock.clone(),
+            lines,
+            queued,
+            refusals,
+        };
         let refused =
             || Event { method: "Locate", result: "CREDENTIAL_INVALID", ..Event::default() };
         (0..1_000).for_each(|_| log.refusal(refused));
@@ -230,7 +263,7 @@ mod tests {
     #[test]
     fn a_file_that_cannot_be_written_is_named_at_the_start() {
         let directory = tempfile::tempdir().unwrap();
-        let error = check(&directory.path().join("missing/audit.log")).unwrap_err();
+        let error = check(LogKind::AUDIT, &directory.path().join("missing/audit.log")).unwrap_err();
         assert!(error.to_string().starts_with("audit_log: cannot append to "), "{error}");
     }
 }

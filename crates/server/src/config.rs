@@ -80,6 +80,11 @@ pub struct NodeConfig {
     /// The node appends administrators' actions, deletes and refused credentials to this file, as JSON
     /// lines. If it is unset, there is no audit log.
     pub audit_log: Option<PathBuf>,
+    /// The node appends a JSON line to this file for each `Localize` that it admits, with `time`, `account`,
+    /// `subject`, the ids in `found` and `untrusted`, and the five nearest `misses`. Its `result` is `FOUND`,
+    /// `UNTRUSTED`, or the reason of the nearest miss or of the error. Rotate it by renaming. It reveals
+    /// where users were. If it is unset, there is no such log.
+    pub resolve_log: Option<PathBuf>,
     /// The path of `aliked-t16.pth`, the weights of the ALIKED features, which help to find anchors
     /// after the lighting has changed. Set it on all nodes. If it is unset, the node extracts only SIFT
     /// features from images.
@@ -202,14 +207,14 @@ pub struct Limits {
     /// served. 0 means no limit.
     pub auth_failures_per_second: u64,
     /// One subject may make this many calls per second on this node, or twice as many in a burst.
-    /// Further ones fail with RATE_LIMITED. A batch, a list, a watch, a feature map's upload or
+    /// Further ones fail with RATE_LIMITED. A batch, a list, a count, a watch, a feature map's upload or
     /// download, Localize, BuildMap and HostAnchor each count as 10 calls. 0 means no limit.
     pub subject_calls_per_second: u64,
     /// One request is sent to at most this many shards at once. A batch of writes is sent to eight times
     /// as many.
     pub fan_out_max: usize,
-    /// At most this many lists, filtered searches and radio searches read the node's shards at once, and
-    /// half as many for one account. Further ones wait.
+    /// At most this many lists, counts, filtered searches and radio searches read the node's shards at once,
+    /// and half as many for one account. Further ones wait. The searches of resolves have as many again.
     pub scans_max: usize,
     /// This many threads localize photos, extract features and build maps. 0 means half of the cores.
     /// Leave some cores free for Raft.
@@ -268,6 +273,7 @@ impl Default for NodeConfig {
             admin_key: AdminKey::default(),
             admin_keys: BTreeMap::new(),
             audit_log: None,
+            resolve_log: None,
             aliked_weights: None,
             tls: TlsConfig::default(),
             log_format: LogFormat::default(),

@@ -11,6 +11,8 @@ mod router;
 mod write;
 mod nearest;
 mod list;
+pub(crate) mod count;
+pub(crate) mod ordered;
 pub(crate) mod localize;
 pub(crate) mod quota;
 pub(crate) mod radio;

@@ -1,4 +1,4 @@
-//! Keeps the derived indexes of every replica on this node: positions, radio tags and expiries.
+//! Keeps the derived indexes of every replica on this node: positions, summaries, radio tags and expiries.
 //!
 //! Input is what consensus applies ([`Listener`]); output are answers about one shard: its nearest
 //! anchors, what is due for a sweep. Everything here is derived state: built from the records in
@@ -20,6 +20,7 @@ mod projections;
 mod radio;
 mod readers;
 mod sorted_set;
+pub(crate) mod summaries;
 mod view;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -44,6 +45,7 @@ use self::build_queue::BuildQueue;
 use self::contents::{Contents, Due, FrameMerge, Loaded};
 use self::forest::ForestKey;
 use self::readers::Selection;
+use self::summaries::SummaryView;
 use crate::telemetry::name;
 
 /// The indexes of all shards of this node.
@@ -469,6 +471,27 @@ impl ShardIndex {
     pub(crate) fn view_for(&self, frame: Frame, filter: &FilterSpec) -> contents::View {
         let selection = Selection::of(filter);
         self.contents.lock().view(frame, selection)
+    }
+
+    /// The summaries that a filter's viewer may scan; `None` while the index is being built.
+    pub(crate) fn summaries(&self, filter: &FilterSpec) -> Option<SummaryView> {
+        let contents = self.contents.lock();
+        (!contents.is_building())
+            .then(|| contents.summaries.view(&contents.positions.lists, filter))
+    }
+
+    /// The first expiry of a filter's candidates after one time, up to another.
+    pub(crate) fn first_expiry(
+        &self,
+        filter: &FilterSpec,
+        after: Timestamp,
+        until: Timestamp,
+    ) -> Option<Timestamp> {
+        let (selection, contents) = (Selection::of(filter), self.contents.lock());
+        let is_selected = |id| selection.includes(contents.positions.lists.get(id));
+        let mut due =
+            contents.expiries_after((after, Key(u128::MAX))).take_while(|it| it.0 <= until);
+        due.find(|(_, key)| AnchorId::from_key(*key).is_ok_and(is_selected)).map(|it| it.0)
     }
 
     /// The first ids of a range that are a filter's candidates, ascending. The index must be built.

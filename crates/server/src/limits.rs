@@ -37,6 +37,8 @@ pub(crate) type Subject = (AccountNumber, Arc<str>);
 pub struct Limiters {
     /// Reads that look at many records. Each keeps a thread busy.
     pub scans: Permits,
+    /// The searches for maps and links that a resolve needs. Scans cannot take these permits.
+    resolve_searches: Permits,
     /// Calls of administrators.
     pub(crate) admin_calls: Permits,
     /// Calls of Localize that clients have sent to this node.
@@ -61,10 +63,18 @@ pub struct Limiters {
     pub(crate) auth_failures: Gcra<IpAddr>,
 }
 
+impl Limiters {
+    /// The permits that a filtered search waits for.
+    pub(crate) fn for_search(&self, is_of_resolve: bool) -> &Permits {
+        if is_of_resolve { &self.resolve_searches } else { &self.scans }
+    }
+}
+
 impl Default for Limiters {
     fn default() -> Self {
         Self {
             scans: Permits::default(),
+            resolve_searches: Permits::default(),
             admin_calls: Permits::default(),
             localize_calls: Permits::default(),
             localize_jobs: Permits::default(),

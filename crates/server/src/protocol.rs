@@ -23,6 +23,7 @@ use anchorhold_model::{
 use serde::{Deserialize, Serialize};
 
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, RegionSpec};
+use anchorhold_proto::query::{GroupCounts, Grouping, Order, SortKey};
 
 use crate::report::{DeliveryReport, LinksReport, ReportDifference, ReportExtension, ReportMark};
 
@@ -356,6 +357,10 @@ pub enum ShardRequest {
     },
     /// As `Radio`, but creators take turns, after these in their order.
     Linked(radio::RadioQuery, Vec<String>),
+    /// Count the anchors of a listing, whatever its limit. Needs format 8.
+    Count(ListQuery, Grouping),
+    /// The first anchors of a listing after a place in another order. Needs format 8.
+    Ordered(ListQuery, Order, Option<SortKey>),
 }
 
 /// A photo, and the anchors of one shard and account in whose maps to look for it.
@@ -542,6 +547,10 @@ pub enum ShardReply {
         /// Who served.
         served: Served,
     },
+    /// The counts, and where to go on unless the ranges are exhausted.
+    Counted(Box<GroupCounts>, Option<Key>, Served),
+    /// Unsorted anchors, and the place up to which they are complete, unless there are no others.
+    Ordered(Vec<Arc<Anchor>>, Option<SortKey>, Served),
 }
 
 /// Which view of which replica an answer came from.
@@ -659,6 +668,8 @@ impl ShardRequest {
             | Self::CreatorUsage { .. }
             | Self::CreatorRows { .. }
             | Self::List(_)
+            | Self::Count(..)
+            | Self::Ordered(..)
             | Self::Nearest(_)
             | Self::Radio(_)
             | Self::Linked(..)
@@ -681,7 +692,9 @@ impl ShardRequest {
             | Self::CreatorUsage { read, .. }
             | Self::CreatorRows { read, .. }
             | Self::GetClaims { read, .. } => Some(read),
-            Self::List(query) => Some(&query.read),
+            Self::List(query) | Self::Count(query, _) | Self::Ordered(query, ..) => {
+                Some(&query.read)
+            }
             Self::Nearest(query) => Some(&query.read),
             Self::Radio(query) | Self::Linked(query, _) => Some(&query.read),
             Self::Localize(query) => Some(&query.read),
@@ -697,7 +710,8 @@ impl ShardRequest {
             Self::GetFeatureMap { .. } => "get_feature_map",
             Self::GetClaims { .. } => "get_aliases",
             Self::Usage { .. } | Self::CreatorUsage { .. } => "usage",
-            Self::List(_) | Self::CreatorRows { .. } => "list",
+            Self::List(_) | Self::Ordered(..) | Self::CreatorRows { .. } => "list",
+            Self::Count(..) => "count",
             Self::Nearest(_) => "nearest",
             Self::Radio(_) | Self::Linked(..) => "radio",
             Self::Localize(_) => "localize",
@@ -717,6 +731,8 @@ impl ShardReply {
             | Self::GotFeatureMap { served, .. }
             | Self::GotClaims { served, .. }
             | Self::Listed { served, .. }
+            | Self::Counted(.., served)
+            | Self::Ordered(.., served)
             | Self::Localized { served, .. }
             | Self::FoundByRadio { served, .. }
             | Self::Found { served, .. } => Some(served),
@@ -741,6 +757,8 @@ impl ShardReply {
             | Self::Merged(_)
             | Self::Localized { .. }
             | Self::FoundByRadio { .. }
+            | Self::Counted(..)
+            | Self::Ordered(..)
             | Self::Usage { .. }
             | Self::GotClaims { .. } => None,
         };

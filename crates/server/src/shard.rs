@@ -9,12 +9,15 @@
 //! (`coordinator`, `api`).
 
 mod affinity;
+mod candidates;
 pub(crate) mod changes;
+mod count;
 pub mod dispatch;
 pub(crate) mod follow;
 mod localize;
 mod long_call;
 mod nearest;
+mod ordered;
 mod radio;
 mod read;
 mod region;
@@ -109,6 +112,12 @@ impl Core {
                 Box::pin(usage::rows_of(self, replica, whose, &read, routed, deadline)).await
             }
             ShardRequest::List(query) => self.list(replica, &query, routed, deadline).await,
+            ShardRequest::Count(query, grouping) => {
+                Box::pin(count::serve(self, replica, (query, grouping), routed, deadline)).await
+            }
+            ShardRequest::Ordered(query, by, after) => {
+                Box::pin(ordered::serve(self, replica, (query, by, after), routed, deadline)).await
+            }
             ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
             ShardRequest::Localize(query) => {
                 Box::pin(localize::localize(self, replica, query, routed, deadline)).await

@@ -174,6 +174,10 @@ pub mod name {
     pub const LOCATE_SHARDS: &str = "anchorhold_locate_shards_items";
     /// Counter by result.
     pub const LOCALIZATIONS_TOTAL: &str = "anchorhold_localizations_total";
+    /// Counter by reason.
+    pub const LOCALIZATION_MISSES_TOTAL: &str = "anchorhold_localization_misses_total";
+    /// Counter by result.
+    pub const RESOLVE_LOG_LINES_TOTAL: &str = "anchorhold_resolve_log_lines_total";
     /// Counter by result.
     pub const MAP_CACHE_LOOKUPS_TOTAL: &str = "anchorhold_map_cache_lookups_total";
     /// Gauge.
@@ -344,7 +348,7 @@ fn describe() {
     counter!(name::ISSUER_FETCHES_TOTAL, "Fetches of an OIDC issuer's keys, by ok or failed");
     counter!(name::FORWARDED_TOTAL, "Requests sent on to another node");
     describe_histogram!(name::LOCATE_SHARDS, "Shards asked by one spatial query");
-    counter!(name::LOCALIZATIONS_TOTAL, "Calls of Localize answered, by whether a pose was found");
+    describe_resolves();
     counter!(name::MAP_CACHE_LOOKUPS_TOTAL, "Lookups of decoded landmark maps, by hit or miss");
     gauge!(name::MAP_CACHE_BYTES, "Memory of the decoded landmark maps that are cached");
     gauge!(name::INDEX_POINTS, "Points in the position indexes of this node");
@@ -403,6 +407,16 @@ fn describe() {
         name::CLUSTER_PROTOCOL_VERSION,
         "Highest protocol version that all nodes speak; 0 until all are heard"
     );
+}
+
+fn describe_resolves() {
+    use metrics::describe_counter as counter;
+    counter!(name::LOCALIZATIONS_TOTAL, "Calls of Localize answered, by whether a pose was found");
+    counter!(
+        name::LOCALIZATION_MISSES_TOTAL,
+        "Answers of Localize without a trusted pose, by the nearest miss's reason or UNTRUSTED"
+    );
+    counter!(name::RESOLVE_LOG_LINES_TOTAL, "Lines of the resolve log that were written or lost");
 }
 
 fn describe_raft() {

@@ -76,6 +76,17 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("links")] public List<Link> Links { get; set; } = new();
     }
 
+    /// <summary>The anchors that share a value or a tile.</summary>
+    public sealed class AnchorGroup
+    {
+        /// <summary>The value, which is empty for anchors without one; or the tile as `ZOOM/X/Y`.</summary>
+        [Preserve, JsonProperty("key")] public string Key { get; set; } = "";
+        /// <summary>How many anchors, at least 1.</summary>
+        [Preserve, JsonProperty("count")] public ulong Count { get; set; }
+        /// <summary>Only for a tile: the means of their latitudes and longitudes, to about a centimeter.</summary>
+        [Preserve, JsonProperty("meanPosition")] public LatLon? MeanPosition { get; set; }
+    }
+
     /// <summary>Anchors by their ids.</summary>
     public sealed class AnchorIds
     {
@@ -295,6 +306,40 @@ namespace Anchorhold.Api
         Local = 3,
     }
 
+    /// <summary>Request of CountAnchors.</summary>
+    public sealed class CountAnchorsRequest
+    {
+        /// <summary>Only this space. Unset means all.</summary>
+        [Preserve, JsonProperty("space")] public Space? Space { get; set; }
+        /// <summary>Only this region. Unset means everywhere.</summary>
+        [Preserve, JsonProperty("region")] public Region? Region { get; set; }
+        /// <summary>Only anchors that pass.</summary>
+        [Preserve, JsonProperty("filter")] public Filter? Filter { get; set; }
+        /// <summary>Groups by `creator` or by `properties.KEY`, whose key is not quoted. Empty means no such groups.</summary>
+        [Preserve, JsonProperty("groupBy")] public string GroupBy { get; set; } = "";
+        /// <summary>Groups by the Web Mercator tiles of this zoom, [0, 24], and counts only anchors on Earth. Those beyond 85.05 degrees of latitude belong to the first or last row of tiles. Not with `group_by`.</summary>
+        [Preserve, JsonProperty("tileZoom")] public uint? TileZoom { get; set; }
+        /// <summary>From the response before. The other fields, except `read`, must be the same as in the first request. Empty starts at the beginning.</summary>
+        [Preserve, JsonProperty("pageToken")] public string PageToken { get; set; } = "";
+        /// <summary>How to read.</summary>
+        [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
+    }
+
+    /// <summary>Response of CountAnchors.</summary>
+    public sealed class CountAnchorsResponse
+    {
+        /// <summary>How many anchors this page has counted.</summary>
+        [Preserve, JsonProperty("count")] public ulong Count { get; set; }
+        /// <summary>With `group_by` or `tile_zoom`: those anchors in at most 10,000 groups, ordered by the bytes of their keys.</summary>
+        [Preserve, JsonProperty("groups")] public List<AnchorGroup> Groups { get; set; } = new();
+        /// <summary>Gets the next page. Empty means that this was the last one. A page also ends after half of the deadline.</summary>
+        [Preserve, JsonProperty("nextPageToken")] public string NextPageToken { get; set; } = "";
+        /// <summary>Who served.</summary>
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+    }
+
     /// <summary>Request of CreateAnchor.</summary>
     public sealed class CreateAnchorRequest
     {
@@ -471,6 +516,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("linkedTo")] public string LinkedTo { get; set; } = "";
         /// <summary>The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map. A node of 0.4.0 ignores this field, and refuses it in JSON. No such node is left once GetServerInfo lists the feature `format-6`.</summary>
         [Preserve, JsonProperty("featureMapFormat")] public string FeatureMapFormat { get; set; } = "";
+        /// <summary>A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority &gt; 3`. Empty means none. Release 0.6.0 ignores this field over gRPC, and then every anchor passes: first check that GetServerInfo lists the feature `format-8`. A comparison is a field, one of `=`, `!=`, `&lt;`, `&lt;=`, `&gt;`, `&gt;=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards; its escapes are `\\`, `\"`, `\'`, `\n`, `\r` and `\t`. A time is quoted RFC 3339, or a date, which means 00:00 UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` are written in capitals. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1.</summary>
+        [Preserve, JsonProperty("expression")] public string Expression { get; set; } = "";
     }
 
     /// <summary>Request of ForgetErasure.</summary>
@@ -714,12 +761,14 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
         /// <summary>The `digest` that this page had before. If it still has it, the response leaves its anchors out. It may differ from page to page.</summary>
         [Preserve, JsonProperty("knownDigest")] public string? KnownDigest { get; set; }
+        /// <summary>`create_time` or `update_time`, optionally followed by ` desc`; equal times are ordered by ascending id. Empty orders by id. By `update_time`, an anchor that changes while pages are read can be repeated or missed. Release 0.6.0 ignores this field over gRPC: first check that GetServerInfo lists `format-8`.</summary>
+        [Preserve, JsonProperty("orderBy")] public string OrderBy { get; set; } = "";
     }
 
     /// <summary>Response of ListAnchors.</summary>
     public sealed class ListAnchorsResponse
     {
-        /// <summary>The anchors, ordered by id.</summary>
+        /// <summary>The anchors, ordered by id or by `order_by`.</summary>
         [Preserve, JsonProperty("anchors")] public List<Anchor> Anchors { get; set; } = new();
         /// <summary>Gets the next page. Empty means that this was the last one; only that ends a listing, not an empty page.</summary>
         [Preserve, JsonProperty("nextPageToken")] public string NextPageToken { get; set; } = "";
@@ -1428,6 +1477,8 @@ namespace Anchorhold.Api
         public static readonly Method<BatchDeleteAnchorsRequest, BatchDeleteAnchorsResponse> BatchDeleteAnchors = new("/anchorhold.v1.AnchorService/BatchDeleteAnchors", true);
         /// <summary>Reads many anchors. Each item succeeds or fails by itself, and is as fresh as a read of it alone. They are not seen at one moment: of two writes the later one may show and the earlier one not.</summary>
         public static readonly Method<BatchGetAnchorsRequest, BatchGetAnchorsResponse> BatchGetAnchors = new("/anchorhold.v1.AnchorService/BatchGetAnchors", false);
+        /// <summary>Counts the anchors that ListAnchors would list, in all or in groups. Each page covers a range of ids, so add up the pages: a group can be in several. A token for known ids cannot count. Needs the feature `format-8` of GetServerInfo.</summary>
+        public static readonly Method<CountAnchorsRequest, CountAnchorsResponse> CountAnchors = new("/anchorhold.v1.AnchorService/CountAnchors", false);
         /// <summary>Creates an anchor. Once acknowledged it is on disk on a majority of its shard's voters, in different zones while enough zones are up.</summary>
         public static readonly Method<CreateAnchorRequest, CreateAnchorResponse> CreateAnchor = new("/anchorhold.v1.AnchorService/CreateAnchor", true);
         /// <summary>Removes an anchor.</summary>

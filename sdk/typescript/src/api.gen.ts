@@ -72,6 +72,16 @@ export interface Anchor {
   links: Link[];
 }
 
+/** The anchors that share a value or a tile. */
+export interface AnchorGroup {
+  /** The value, which is empty for anchors without one; or the tile as `ZOOM/X/Y`. */
+  key: string;
+  /** How many anchors, at least 1. */
+  count: Int64;
+  /** Only for a tile: the means of their latitudes and longitudes, to about a centimeter. */
+  meanPosition?: LatLon;
+}
+
 /** Anchors by their ids. */
 export interface AnchorIds {
   /** The ids, 1 to 1,000. */
@@ -265,6 +275,38 @@ export type Consistency =
   | "CONSISTENCY_BOUNDED_STALENESS"
   | "CONSISTENCY_LOCAL";
 
+/** Request of CountAnchors. */
+export interface CountAnchorsRequest {
+  /** Only this space. Unset means all. */
+  space?: Space;
+  /** Only this region. Unset means everywhere. */
+  region?: Region;
+  /** Only anchors that pass. */
+  filter?: Filter;
+  /** Groups by `creator` or by `properties.KEY`, whose key is not quoted. Empty means no such groups. */
+  groupBy: string;
+  /** Groups by the Web Mercator tiles of this zoom, [0, 24], and counts only anchors on Earth. Those beyond 85.05 degrees of latitude belong to the first or last row of tiles. Not with `group_by`. */
+  tileZoom?: number;
+  /** From the response before. The other fields, except `read`, must be the same as in the first request. Empty starts at the beginning. */
+  pageToken: string;
+  /** How to read. */
+  read?: ReadOptions;
+}
+
+/** Response of CountAnchors. */
+export interface CountAnchorsResponse {
+  /** How many anchors this page has counted. */
+  count: Int64;
+  /** With `group_by` or `tile_zoom`: those anchors in at most 10,000 groups, ordered by the bytes of their keys. */
+  groups: AnchorGroup[];
+  /** Gets the next page. Empty means that this was the last one. A page also ends after half of the deadline. */
+  nextPageToken: string;
+  /** Who served. */
+  serving?: ServingInfo;
+  /** Give it to later reads, in place of the one that this read had, to see nothing older than this answer. */
+  sessionToken: Base64;
+}
+
 /** Request of CreateAnchor. */
 export interface CreateAnchorRequest {
   /** The anchor. Output-only fields are ignored. Required. */
@@ -420,6 +462,8 @@ export interface Filter {
   linkedTo?: string;
   /** The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map. A node of 0.4.0 ignores this field, and refuses it in JSON. No such node is left once GetServerInfo lists the feature `format-6`. */
   featureMapFormat?: string;
+  /** A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority > 3`. Empty means none. Release 0.6.0 ignores this field over gRPC, and then every anchor passes: first check that GetServerInfo lists the feature `format-8`. A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>`, `>=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards; its escapes are `\\`, `\"`, `\'`, `\n`, `\r` and `\t`. A time is quoted RFC 3339, or a date, which means 00:00 UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` are written in capitals. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. */
+  expression?: string;
 }
 
 /** Request of ForgetErasure. */
@@ -642,11 +686,13 @@ export interface ListAnchorsRequest {
   read?: ReadOptions;
   /** The `digest` that this page had before. If it still has it, the response leaves its anchors out. It may differ from page to page. */
   knownDigest?: string;
+  /** `create_time` or `update_time`, optionally followed by ` desc`; equal times are ordered by ascending id. Empty orders by id. By `update_time`, an anchor that changes while pages are read can be repeated or missed. Release 0.6.0 ignores this field over gRPC: first check that GetServerInfo lists `format-8`. */
+  orderBy?: string;
 }
 
 /** Response of ListAnchors. */
 export interface ListAnchorsResponse {
-  /** The anchors, ordered by id. */
+  /** The anchors, ordered by id or by `order_by`. */
   anchors: Anchor[];
   /** Gets the next page. Empty means that this was the last one; only that ends a listing, not an empty page. */
   nextPageToken: string;
@@ -1338,6 +1384,7 @@ export interface Methods {
   BatchCreateAnchors: [BatchCreateAnchorsRequest, BatchCreateAnchorsResponse];
   BatchDeleteAnchors: [BatchDeleteAnchorsRequest, BatchDeleteAnchorsResponse];
   BatchGetAnchors: [BatchGetAnchorsRequest, BatchGetAnchorsResponse];
+  CountAnchors: [CountAnchorsRequest, CountAnchorsResponse];
   CreateAnchor: [CreateAnchorRequest, CreateAnchorResponse];
   DeleteAnchor: [DeleteAnchorRequest, DeleteAnchorResponse];
   DeleteFeatureMap: [DeleteFeatureMapRequest, DeleteFeatureMapResponse];
@@ -1429,6 +1476,7 @@ export const METHODS = {
   BatchCreateAnchors: ["v1.AnchorService", "write"],
   BatchDeleteAnchors: ["v1.AnchorService", "write"],
   BatchGetAnchors: ["v1.AnchorService", "read"],
+  CountAnchors: ["v1.AnchorService", "read"],
   CreateAnchor: ["v1.AnchorService", "write"],
   DeleteAnchor: ["v1.AnchorService", "write"],
   DeleteFeatureMap: ["v1.AnchorService", "write"],

@@ -6,6 +6,7 @@ mod backup;
 mod links;
 mod localize;
 mod privacy;
+mod queries;
 mod search;
 mod tokens;
 

@@ -108,6 +108,9 @@ pub(crate) struct SettingArgs {
     /// File to which administrators' actions and refused credentials are appended, as JSON lines
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_AUDIT_LOG")]
     audit_log: Option<String>,
+    /// File to which the result of each Localize is appended, as JSON lines; it reveals where users were
+    #[arg(long, value_name = "FILE", env = "ANCHORHOLD_RESOLVE_LOG")]
+    resolve_log: Option<String>,
     /// The file aliked-t16.pth, with which anchors are also found in other light
     #[arg(long, value_name = "FILE", env = "ANCHORHOLD_ALIKED_WEIGHTS")]
     aliked_weights: Option<PathBuf>,
@@ -293,6 +296,7 @@ pub(super) fn merge(file: Option<(&Path, &str)>, args: &SettingArgs) -> anyhow::
         ("tls.ca_file", args.tls_ca_file.as_ref().map(path)),
         ("tls.mode", args.tls_mode.clone()),
         ("audit_log", args.audit_log.clone()),
+        ("resolve_log", args.resolve_log.clone()),
         ("aliked_weights", args.aliked_weights.as_ref().map(path)),
         ("log_format", args.log_format.clone()),
         ("log_filter", args.log_filter.clone()),

@@ -211,7 +211,7 @@ impl LocalizeArgs {
         let request = v1::LocalizeRequest {
             observation: Some(axes.convert(observation)),
             prior: Some(prior.clone()),
-            filter: Some(self.filter.to_wire()),
+            filter: Some(self.filter.to_wire()?),
             read: Some(self.consistency.to_wire()),
             ..Default::default()
         };

@@ -90,8 +90,9 @@ pub(crate) struct FoundAnchor {
 /// As the cluster says.
 pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
+    let filter = args.filter.to_wire()?;
     let client = context.client().await?;
-    let found = Found::from(client.locate(args.request()).await?);
+    let found = Found::from(client.locate(args.request(filter.clone())).await?);
     output::print(context.output, &found, || found.table())?;
     if !found.complete {
         let [answered, asked] = found.shards;
@@ -114,7 +115,7 @@ pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
     if is_spatial && args.radius_m.is_some() && found.anchors.is_empty() {
         let flat = LocateArgs { distance: args.distance.horizontally(), k: 1, ..args };
         // Only a hint: the search itself has succeeded.
-        let nearest = client.locate(flat.request()).await.ok().map(Found::from);
+        let nearest = client.locate(flat.request(filter)).await.ok().map(Found::from);
         if let Some(nearest) = nearest.and_then(|found| found.anchors.into_iter().next()) {
             output::tell(&format!(
                 "nothing is within the radius in 3-D, but an anchor at {} is {} away horizontally; \
@@ -128,7 +129,7 @@ pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
 }
 
 impl LocateArgs {
-    fn request(&self) -> v1::LocateRequest {
+    fn request(&self, filter: v1::Filter) -> v1::LocateRequest {
         let near = self.near.map(|point| {
             v1::locate_request::Criterion::NearPoint(v1::NearPoint {
                 point: Some(self.distance.point(point)),
@@ -145,7 +146,7 @@ impl LocateArgs {
         let radio = v1::locate_request::Criterion::Radio(v1::RadioIds { ids: self.radio.clone() });
         v1::LocateRequest {
             criterion: near.or(near_anchor).or(within).or(Some(radio)),
-            filter: Some(self.filter.to_wire()),
+            filter: Some(filter),
             limit: self.k,
             read: Some(self.consistency.to_wire()),
             require_complete: self.require_complete,

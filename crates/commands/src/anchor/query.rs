@@ -1,11 +1,16 @@
 //! Flags that say which anchors are meant and how to read them.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anchorhold_client::v1;
 use anchorhold_localization::Gravity;
 use anchorhold_model::anchor::COORDINATE_M_MAX;
+use anchorhold_proto::query::Expression;
 use clap::Args;
+
+use crate::context::exit::{Exit, Failure};
+use crate::context::output::tell;
 
 /// Which anchors count.
 #[derive(Args, Clone, Debug, Default)]
@@ -25,19 +30,52 @@ pub(crate) struct FilterArgs {
     /// Only anchors with a link to the anchor that has this id
     #[arg(long, value_name = "ID")]
     linked_to: Option<anchorhold_model::AnchorId>,
+    /// Only anchors for which this is true, such as 'properties.priority > 3 AND NOT tags:"done"'
+    ///
+    /// Compare properties.KEY, alias, creator, quality, create_time, update_time or expire_time by
+    /// =, !=, <, <=, > or >= with a number, or with quoted text or a quoted time. tags:"TAG" tests for
+    /// a tag, and FIELD:* whether a field is set. Combine these with AND, OR, NOT and parentheses.
+    #[arg(long = "where", value_name = "EXPRESSION")]
+    expression: Option<String>,
 }
 
 impl FilterArgs {
-    /// The filter on the wire.
-    pub(crate) fn to_wire(&self) -> v1::Filter {
-        v1::Filter {
-            properties: self.property.iter().cloned().collect(),
+    /// The filter on the wire. Warns of a property that looks like a comparison.
+    pub(crate) fn to_wire(&self) -> Result<v1::Filter, Failure> {
+        let mut properties = BTreeMap::new();
+        for (name, value) in &self.property {
+            if properties.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
+                let problem =
+                    format!("--property gives {name:?} two values, and an anchor has one");
+                return Err(Failure::new(
+                    Exit::Usage,
+                    problem,
+                    "for either value, use --where with OR",
+                ));
+            }
+            if name.ends_with(['<', '>', '!']) {
+                tell(&format!(
+                    "warning: --property looks for the name {name:?}; to compare, use --where"
+                ));
+            }
+        }
+        // An empty one too, as from an unset variable: on the wire it would match every anchor.
+        if let Some(Err(error)) = self.expression.as_deref().map(Expression::parse) {
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("--where, {error}"),
+                "--help has the syntax",
+            ));
+        }
+        Ok(v1::Filter {
+            properties,
             tags_all: self.tag.clone(),
             tags_any: self.any_tag.clone(),
             creator: self.creator.clone().unwrap_or_default(),
             linked_to: self.linked_to.map(|id| id.to_string()).unwrap_or_default(),
             feature_map_format: String::new(),
-        }
+            expression: self.expression.clone().unwrap_or_default(),
+        })
     }
 }
 

@@ -1,12 +1,14 @@
 //! `anchorhold anchor rm`: by id, or by filter.
 //!
-//! By filter it lists the anchors twice: to count them, and to delete them page by page. Each delete
+//! By filter it counts the anchors, and then lists and deletes them page by page. Each delete
 //! names the etag that was listed, so an anchor that changes in between, and may have left the filter,
 //! stays. Nothing is remembered: another run finds what is left.
 
 use std::time::Duration;
 
 use anchorhold_client::{Client, ClientError, Reason, v1};
+use anchorhold_proto::convert::anchor_from_wire;
+use anchorhold_proto::query::Expression;
 use anchorhold_proto::text;
 use anyhow::Context as _;
 use clap::Args;
@@ -15,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::query::ReadLevel;
 use super::record::AnchorRecord;
-use super::selection::{Selection, tally};
+use super::selection::{Selection, first_anchors, is_everything};
 use crate::context::Context;
 use crate::context::confirm::confirm;
 use crate::context::exit::{Exit, Failure};
@@ -71,7 +73,7 @@ pub(super) struct Filtered {
 /// Runs `anchor rm`.
 pub(super) async fn run(context: &Context, args: RemoveArgs) -> anyhow::Result<()> {
     let request = args.selection.request(ReadLevel::Linearizable)?;
-    let ways = [!args.ids.is_empty(), !args.selection.is_everything(), args.all];
+    let ways = [!args.ids.is_empty(), !is_everything(&request), args.all];
     if ways.iter().filter(|is_given| **is_given).count() != 1 {
         let next = "give exactly one of: ids, a filter such as --tag or --within, or --all";
         return Err(Failure::new(Exit::Usage, "which anchors is not clear", next).into());
@@ -80,9 +82,10 @@ pub(super) async fn run(context: &Context, args: RemoveArgs) -> anyhow::Result<(
         return by_ids(context, args.ids, args.etag).await;
     }
     let client = context.client().await?;
-    let (matched, first_anchors) = tally(&client, request.clone()).await?;
+    let matched = super::count::total(&client, request.clone()).await?;
     let mut result = Filtered { dry_run: args.dry_run, matched, ..Filtered::default() };
     if args.dry_run {
+        let first_anchors = first_anchors(&client, request).await?;
         if context.output == Format::Table && matched != 0 {
             super::show(context, &first_anchors, false)?;
         }
@@ -113,16 +116,32 @@ pub(super) async fn by_filter(
     result: &mut Filtered,
 ) -> anyhow::Result<()> {
     let mut progress = Progress::new("anchors", result.matched);
+    let expression = request.filter.as_ref().map(|it| it.expression.as_str());
+    let expression = expression.filter(|it| !it.is_empty()).map(Expression::parse).transpose()?;
     let mut pages = client.list_all(request);
     while !pages.is_at_end() {
+        let page = pages.next_page().await?;
+        if let Some(expression) = &expression {
+            check_matches(expression, &page)?;
+        }
         let item =
             |anchor: v1::Anchor| v1::BatchDeleteAnchorsItem { id: anchor.id, etag: anchor.etag };
-        let items: Vec<_> = pages.next_page().await?.into_iter().map(item).collect();
+        let items: Vec<_> = page.into_iter().map(item).collect();
         let count = items.len() as u64;
         if count != 0 {
             delete_batch(client, items, result).await?;
             progress.add(count);
         }
+    }
+    Ok(())
+}
+
+/// Refuses the page of a node that has ignored the expression. The client asks for the cluster's format
+/// first, but an endpoint may lead to an older node by the time of the listing.
+fn check_matches(expression: &Expression, page: &[v1::Anchor]) -> anyhow::Result<()> {
+    for anchor in page {
+        let matches = expression.holds(&anchor_from_wire(anchor.clone())?);
+        anyhow::ensure!(matches, "a node has ignored --where, as release 0.6.0 does");
     }
     Ok(())
 }
@@ -182,4 +201,29 @@ async fn by_ids(context: &Context, ids: Vec<String>, etag: Option<String>) -> an
     // Also after a failure: those before it are gone.
     output::print_data(context.output, &view)?;
     outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_model::{AccountNumber, AnchorId, RequestId, Version};
+    use anchorhold_proto::convert::pose_from_wire;
+
+    use super::*;
+
+    #[test]
+    fn a_page_with_an_anchor_that_does_not_match_is_not_deleted() {
+        let pose = Some(v1::Pose::on_earth(1.0, 2.0, 3.0));
+        let id =
+            AnchorId::derive(AccountNumber(1), &pose_from_wire(pose).unwrap(), RequestId(1), 0, 0);
+        let page = ["old", "new"].map(|tag| v1::Anchor {
+            id: id.to_string(),
+            etag: anchorhold_proto::etag::of_version(Version { incarnation: 1, revision: 1 }),
+            pose,
+            tags: vec![tag.to_owned()],
+            ..Default::default()
+        });
+        let expression = Expression::parse("tags:'old'").unwrap();
+        check_matches(&expression, &page[..1]).unwrap();
+        assert!(check_matches(&expression, &page).unwrap_err().to_string().contains("ignored"));
+    }
 }

@@ -1,17 +1,16 @@
-//! The flags that select anchors for `anchor list`, `count` and `rm`, and counting them.
+//! The flags that select anchors for `anchor list`, `count`, `rm` and `export`, and listing them.
 
 use std::time::Duration;
 
-use anchorhold_client::{Client, v1};
+use anchorhold_client::{Client, ClientError, Reason, v1};
 use clap::Args;
-use serde::Serialize;
 use tokio::time::Instant;
+use tonic::Code;
 
 use super::query::{DistanceArgs, FilterArgs, Point, ReadLevel, Rectangle};
 use super::record::AnchorRecord;
-use crate::context::Context;
 use crate::context::exit::{Exit, Failure};
-use crate::context::output::{self, counted, tell};
+use crate::context::output::{counted, tell};
 
 /// Anchors in one page.
 const PAGE_SIZE: u32 = 1_000;
@@ -21,7 +20,7 @@ const FIRST_MAX: usize = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
-pub(super) struct Selection {
+pub(crate) struct Selection {
     #[command(flatten)]
     filter: FilterArgs,
     #[command(flatten)]
@@ -49,18 +48,9 @@ pub(super) struct Selection {
     radius_m: Option<f64>,
 }
 
-#[derive(Args, Debug)]
-pub(super) struct CountArgs {
-    #[command(flatten)]
-    selection: Selection,
-    /// Read consistency: linearizable, bounded:SECONDS or local
-    #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
-    consistency: ReadLevel,
-}
-
 impl Selection {
     /// The request for the first page.
-    pub(super) fn request(&self, level: ReadLevel) -> Result<v1::ListAnchorsRequest, Failure> {
+    pub(crate) fn request(&self, level: ReadLevel) -> Result<v1::ListAnchorsRequest, Failure> {
         let distance = self.distance;
         if distance.heights.is_some() && self.near.is_none() && self.within.is_none() {
             let next = "add --near with --radius-m, or --within";
@@ -71,30 +61,41 @@ impl Selection {
         Ok(v1::ListAnchorsRequest {
             space: distance.space.map(space),
             region: sphere.or(self.within.map(|rectangle| distance.rectangle(rectangle))),
-            filter: Some(self.filter.to_wire()),
+            filter: Some(self.filter.to_wire()?),
             read: Some(level.to_wire()),
             page_size: PAGE_SIZE,
             ..v1::ListAnchorsRequest::default()
         })
     }
-
-    /// Whether no flag narrows it.
-    pub(super) fn is_everything(&self) -> bool {
-        let has_area =
-            self.near.is_some() || self.within.is_some() || self.distance.space.is_some();
-        !has_area && self.filter.to_wire() == v1::Filter::default()
-    }
 }
 
-/// Runs `anchor count`.
-pub(super) async fn count(context: &Context, args: CountArgs) -> anyhow::Result<()> {
-    #[derive(Serialize)]
-    struct Count {
-        anchors: u64,
+/// Whether nothing narrows a listing.
+pub(super) fn is_everything(request: &v1::ListAnchorsRequest) -> bool {
+    let has_area = request.region.is_some() || request.space.is_some();
+    !has_area && request.filter.as_ref().is_none_or(|filter| *filter == v1::Filter::default())
+}
+
+/// Whether a plain listing may succeed where a count or an expression has failed: in a cluster that is
+/// not finalized, behind a proxy that knows only the older methods, or with a token for known ids.
+pub(crate) fn needs_plain_listing(error: &ClientError) -> bool {
+    error.reason() == Some(Reason::NotFinalized)
+        || matches!(error.code(), Code::Unimplemented | Code::PermissionDenied)
+}
+
+/// The first anchors of a listing.
+pub(super) async fn first_anchors(
+    client: &Client,
+    request: v1::ListAnchorsRequest,
+) -> anyhow::Result<Vec<AnchorRecord>> {
+    let page_size = u32::try_from(FIRST_MAX)?;
+    let mut pages = client.list_all(v1::ListAnchorsRequest { page_size, ..request });
+    let mut first = Vec::new();
+    while first.len() < FIRST_MAX
+        && let Some(anchor) = pages.next().await?
+    {
+        first.push(anchor.into());
     }
-    let request = args.selection.request(args.consistency)?;
-    let (anchors, _) = tally(&context.client().await?, request).await?;
-    output::print(context.output, &Count { anchors }, || anchors.to_string())
+    Ok(first)
 }
 
 /// How many anchors a listing has, and its first ones.

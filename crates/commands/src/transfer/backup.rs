@@ -15,7 +15,7 @@ use anchorhold_backup::{
     Access, BackupError, CreateOptions, Event, Existing, Location, MissingMaps, Observer, Point,
     PointOptions, RestoreOptions, Selection,
 };
-use anchorhold_client::{AdminClient, admin_v1, v1};
+use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::{AnchorRef, FilterSpec, time_from_wire};
 use clap::builder::BoolishValueParser;
@@ -200,6 +200,8 @@ async fn verify(format: Format, location: &Location, name: Option<&str>) -> anyh
 
 impl RestoreArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
+        let filter = FilterSpec::from_wire(Some(self.filter.to_wire()?))
+            .map_err(|error| Failure::new(Exit::Usage, format!("the filter's {error}"), ""))?;
         let (admin, location) = (context.admin()?, self.location.open(false).await?);
         let display = Display::default();
         let show = |event| display.show(event);
@@ -214,17 +216,6 @@ impl RestoreArgs {
         if let (Some(only), None) = (&backup.manifest.header.only_account, account) {
             output::tell(&format!("warning: this backup holds only the account {only}"));
         }
-        let v1::Filter { properties, tags_all, tags_any, creator, linked_to, .. } =
-            self.filter.to_wire();
-        let creator = Some(creator).filter(|creator| !creator.is_empty());
-        let filter = FilterSpec {
-            properties,
-            tags_all,
-            tags_any,
-            creator,
-            linked_to: linked_to.parse().ok(),
-            ..FilterSpec::default()
-        };
         if !self.range.is_empty() {
             let found = anchorhold_backup::ids_in_ranges(location, backup, &self.range).await;
             ids = found.map_err(with_exit_code)?;

@@ -5,8 +5,9 @@ use std::io::{BufWriter, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anchorhold_client::{Client, Reason, v1};
+use anchorhold_client::{AnchorPages, Client, ClientError, Reason, v1};
 use anchorhold_files::{AnchorRecord, FileFormat, Writer, counted, is_gzip};
+use anchorhold_proto::query::Expression;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use flate2::Compression;
@@ -16,7 +17,8 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tonic::Code;
 
-use crate::anchor::query::{FilterArgs, ReadLevel};
+use crate::anchor::query::ReadLevel;
+use crate::anchor::selection::{Selection, needs_plain_listing};
 use crate::context::duration::Moment;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format, tell};
@@ -38,7 +40,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "DIR")]
     feature_maps: Option<PathBuf>,
     #[command(flatten)]
-    filter: FilterArgs,
+    selection: Selection,
     /// Only anchors created or changed at this time or later: RFC 3339, or a duration ago such as 2h.
     /// With it, nodes that run with --salvage are read if no other endpoint answers
     #[arg(long, value_name = "TIME", value_parser = time)]
@@ -104,6 +106,7 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
         })?,
         (None, None) => FileFormat::Ndjson,
     };
+    let request = args.selection.request(args.consistency)?;
     let client = connect(&context, &args).await?;
     let maps = args.feature_maps.as_deref().map(MapDir::create).transpose()?;
     let (out, target): (Box<dyn Write + Send>, _) = match path {
@@ -115,11 +118,11 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
     };
     let Written { anchors, with_map: feature_maps, with_lost_map } = if path.is_some_and(is_gzip) {
         let mut packed = GzEncoder::new(out, Compression::fast());
-        let counts = write(&client, &args, maps.as_ref(), format, &mut packed).await?;
+        let counts = write(&client, &args, request, maps.as_ref(), format, &mut packed).await?;
         packed.finish()?;
         counts
     } else {
-        write(&client, &args, maps.as_ref(), format, &mut { out }).await?
+        write(&client, &args, request, maps.as_ref(), format, &mut { out }).await?
     };
     // What is no file may be standard output under another name, which must hold only anchors.
     let is_file = target.as_ref().is_some_and(|target| target.part.is_some());
@@ -176,21 +179,16 @@ async fn connect(context: &Context, args: &ExportArgs) -> anyhow::Result<Client>
 async fn write(
     client: &Client,
     args: &ExportArgs,
+    request: v1::ListAnchorsRequest,
     maps: Option<&MapDir>,
     format: FileFormat,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<Written> {
-    let mut pages = client.list_all(v1::ListAnchorsRequest {
-        filter: Some(args.filter.to_wire()),
-        read: Some(args.consistency.to_wire()),
-        page_size: 1_000,
-        ..v1::ListAnchorsRequest::default()
-    });
+    let (mut pages, mut page) = first_page(client, request, args.changed_since).await?;
     let mut out = BufWriter::new(out);
     let mut file = Writer::begin(format, &mut out)?;
     let (mut with_map, mut with_lost_map) = (0, 0);
-    while !pages.is_at_end() {
-        let mut page = pages.next_page().await?;
+    loop {
         if let Some(since) = args.changed_since {
             page.retain(|anchor| has_changed_since(anchor, since));
         }
@@ -201,8 +199,41 @@ async fn write(
             with_map += u64::from(anchor.feature_map.is_some());
             file.add(&AnchorRecord::from(anchor))?;
         }
+        if pages.is_at_end() {
+            return Ok(Written { anchors: file.end()?, with_map, with_lost_map });
+        }
+        page = pages.next_page().await?;
     }
-    Ok(Written { anchors: file.end()?, with_map, with_lost_map })
+}
+
+/// Begins the listing. If the cluster can, it leaves out what has not changed since a time.
+async fn first_page(
+    client: &Client,
+    request: v1::ListAnchorsRequest,
+    since: Option<Timestamp>,
+) -> Result<(AnchorPages, Vec<v1::Anchor>), ClientError> {
+    let begin = |request| async {
+        let mut pages = client.list_all(request);
+        pages.next_page().await.map(|page| (pages, page))
+    };
+    if let Some(narrowed) = since.and_then(|since| only_changed(request.clone(), since)) {
+        match begin(narrowed).await {
+            Err(error) if needs_plain_listing(&error) => {}
+            begun => return begun,
+        }
+    }
+    begin(request).await
+}
+
+/// Adds the time to a listing's expression; `None` if that would cross its limits.
+fn only_changed(
+    mut request: v1::ListAnchorsRequest,
+    since: Timestamp,
+) -> Option<v1::ListAnchorsRequest> {
+    let expression = &mut request.filter.get_or_insert_default().expression;
+    let own = if expression.is_empty() { String::new() } else { format!(" AND ({expression})") };
+    *expression = format!("update_time >= \"{since}\"{own}");
+    Expression::parse(expression).is_ok().then_some(request)
 }
 
 fn time(text: &str) -> Result<Timestamp, String> {

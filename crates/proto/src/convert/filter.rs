@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anchorhold_model::{Anchor, AnchorId, Viewer};
+use serde::de::Error as _;
 use serde::ser::SerializeStruct as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -14,6 +15,7 @@ use crate::limits::{
     CREATOR_BYTES_MAX, FEATURE_MAP_FORMAT_BYTES_MAX, FILTER_PROPERTIES_MAX, FILTER_TAGS_MAX,
     PROPERTIES_BYTES_MAX,
 };
+use crate::query::Expression;
 use crate::{FieldError, v1};
 
 /// Which anchors count.
@@ -31,6 +33,8 @@ pub struct FilterSpec {
     pub linked_to: Option<AnchorId>,
     /// The format that its feature map must have.
     pub feature_map_format: Option<String>,
+    /// What must be true of it. Needs format 8.
+    pub expression: Option<Expression>,
     /// Where it must lie. Set by the server from the caller's token.
     pub scope: Option<Scope>,
     /// Who must see it; `None` sees every anchor. Set by the server from the caller's token.
@@ -38,9 +42,23 @@ pub struct FilterSpec {
 }
 
 impl FilterSpec {
-    pub(super) fn from_wire(filter: Option<v1::Filter>) -> Result<Self, FieldError> {
-        let v1::Filter { properties, tags_all, tags_any, creator, linked_to, feature_map_format } =
-            filter.unwrap_or_default();
+    /// Checks a filter.
+    ///
+    /// # Errors
+    /// [`FieldError`] with a path within the filter.
+    pub fn from_wire(filter: Option<v1::Filter>) -> Result<Self, FieldError> {
+        let v1::Filter {
+            properties,
+            tags_all,
+            tags_any,
+            creator,
+            linked_to,
+            feature_map_format,
+            expression,
+        } = filter.unwrap_or_default();
+        let expression = (!expression.is_empty()).then(|| Expression::parse(&expression));
+        let expression =
+            expression.transpose().map_err(|it| FieldError::invalid("expression", it))?;
         let linked_to = (!linked_to.is_empty()).then(|| anchor_id_from_wire(&linked_to));
         let linked_to = linked_to.transpose().within("linked_to")?;
         check_length("creator", creator.len(), CREATOR_BYTES_MAX, "bytes")?;
@@ -63,6 +81,7 @@ impl FilterSpec {
             creator,
             linked_to,
             feature_map_format,
+            expression,
             ..Self::default()
         })
     }
@@ -75,6 +94,7 @@ impl FilterSpec {
             && self.feature_map_format.is_none()
             && self.creator.is_none()
             && self.linked_to.is_none()
+            && self.expression.is_none()
             && self.scope.is_none()
     }
 
@@ -95,6 +115,7 @@ impl FilterSpec {
             && self.tags_all.iter().all(|tag| anchor.tags.contains(tag))
             && (self.tags_any.is_empty()
                 || self.tags_any.iter().any(|tag| anchor.tags.contains(tag)))
+            && self.expression.as_ref().is_none_or(|expression| expression.holds(anchor))
     }
 }
 
@@ -110,6 +131,8 @@ enum Tail {
         creator: Option<String>,
         linked_to: Option<AnchorId>,
     },
+    /// The fields of `Viewed`, and the text of an expression. Needs format 8.
+    WithExpression(Option<Scope>, Option<Arc<Viewer>>, Option<String>, Option<AnchorId>, String),
 }
 
 impl Serialize for FilterSpec {
@@ -123,13 +146,18 @@ impl Serialize for FilterSpec {
             viewer,
             creator,
             linked_to,
+            expression,
         } = self;
         let mut fields = serializer.serialize_struct("FilterSpec", 5)?;
         fields.serialize_field("properties", properties)?;
         fields.serialize_field("tags_all", tags_all)?;
         fields.serialize_field("tags_any", tags_any)?;
         fields.serialize_field("feature_map_format", feature_map_format)?;
-        if viewer.as_ref().is_some_and(|viewer| viewer.is_nobody())
+        if let Some(expression) = expression {
+            let (viewer, text) = (viewer.clone(), expression.text().to_owned());
+            let tail = Tail::WithExpression(*scope, viewer, creator.clone(), *linked_to, text);
+            fields.serialize_field("scope", &tail)?;
+        } else if viewer.as_ref().is_some_and(|viewer| viewer.is_nobody())
             && creator.is_none()
             && linked_to.is_none()
         {
@@ -147,10 +175,15 @@ impl<'de> Deserialize<'de> for FilterSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (properties, tags_all, tags_any, feature_map_format, tail) =
             Deserialize::deserialize(deserializer)?;
+        let mut expression = None;
         let (scope, viewer, creator, linked_to) = match tail {
             Tail::Unscoped => (None, Some(Arc::default()), None, None),
             Tail::Scoped(scope) => (Some(scope), Some(Arc::default()), None, None),
             Tail::Viewed { scope, viewer, creator, linked_to } => {
+                (scope, viewer, creator, linked_to)
+            }
+            Tail::WithExpression(scope, viewer, creator, linked_to, text) => {
+                expression = Some(Expression::parse(&text).map_err(D::Error::custom)?);
                 (scope, viewer, creator, linked_to)
             }
         };
@@ -163,6 +196,7 @@ impl<'de> Deserialize<'de> for FilterSpec {
             viewer,
             creator,
             linked_to,
+            expression,
         })
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anchorhold_geometry::{Ecef, GeoPoint, Meters};
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space};
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::anchor::{
@@ -18,6 +19,7 @@ use crate::field::Within;
 use crate::limits::{
     self, NEIGHBOUR_RADIUS_M_MAX, NEIGHBOURS_DEFAULT, NEIGHBOURS_MAX, STALENESS_MAX,
 };
+use crate::query::{Grouping, Order, SortKey};
 use crate::{FieldError, PageToken, QueryHash, SessionToken, v1};
 
 /// How fresh an answer must be.
@@ -138,6 +140,9 @@ pub struct ListSpec {
     pub page_size: usize,
     /// Where the page begins; `None` for the first.
     pub page_token: Option<PageToken>,
+    /// An order other than by id, and the place in it after which the page begins. `page_token` is
+    /// then `None`.
+    pub order: Option<(Order, Option<SortKey>)>,
     /// What the next page's token must be encoded for.
     pub query: QueryHash,
     /// How to read.
@@ -228,15 +233,44 @@ pub fn list_from_wire(
     {
         return Err(FieldError::invalid("region", "must lie in `space`"));
     }
+    let token = &request.page_token;
+    let (order, page_token) = match Order::from_wire(&request.order_by)? {
+        Some(order) => (Some((order, SortKey::decode(token, query)?)), None),
+        None => (None, PageToken::decode(token, query)?),
+    };
     Ok(ListSpec {
         space,
         region,
         filter: FilterSpec::from_wire(request.filter).within("filter")?,
         page_size: limits::page_size(request.page_size) as usize,
-        page_token: PageToken::decode(&request.page_token, query)?,
+        page_token,
+        order,
         query,
         read: read_from_wire(request.read).within("read")?,
     })
+}
+
+/// Checks a request to count. Returns the listing whose anchors are counted, and their grouping.
+///
+/// # Errors
+/// [`FieldError`] with a path within the request.
+pub fn count_from_wire(
+    account: u32,
+    mut request: v1::CountAnchorsRequest,
+) -> Result<(ListSpec, Grouping), FieldError> {
+    let (token, read) = (std::mem::take(&mut request.page_token), request.read.take());
+    let query = QueryHash::of("CountAnchors", account, &request.encode_to_vec());
+    let v1::CountAnchorsRequest { space, region, filter, group_by, tile_zoom, .. } = request;
+    let grouping = Grouping::from_wire(&group_by, tile_zoom)?;
+    let list = v1::ListAnchorsRequest { space, region, filter, read, ..Default::default() };
+    let mut list = list_from_wire(account, list)?;
+    if tile_zoom.is_some() {
+        let space = list.space.replace(Space::Earth).or(list.region.map(|it| it.space()));
+        if space.is_some_and(|space| space != Space::Earth) {
+            return Err(FieldError::invalid("tile_zoom", "a local space has no tiles"));
+        }
+    }
+    Ok((ListSpec { page_token: PageToken::decode(&token, query)?, query, ..list }, grouping))
 }
 
 /// Checks a request to locate.

@@ -149,6 +149,7 @@ rules! {
         DeleteFeatureMap => anchors(Owner, 1),
         // Its filter decides whether it discovers anchors.
         ListAnchors => anchors(Reader, LARGE).when_fenced(Exports),
+        CountAnchors => discovery(LARGE).when_fenced(Salvages),
     }
     "v1.LocateService" {
         Locate => discovery(1).when_fenced(Salvages),

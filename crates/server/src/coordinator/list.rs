@@ -10,13 +10,15 @@ use anchorhold_model::{AccountNumber, Anchor, Key, KeyRange, Space, cover};
 use anchorhold_proto::Failure;
 use anchorhold_proto::convert::{FilterSpec, ReadSpec, RegionSpec};
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 
 use super::Contributions;
+use super::reads::ShardRead;
 use super::router::{Asked, Router, keeps_changing, rounds};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::ListQuery;
+use crate::protocol::{ListQuery, Served};
 use crate::shard::{LIST_BYTES_MAX, size};
 
 /// Shards that one listing asks at once, at most: each takes one of a node's places for scans.
@@ -117,7 +119,7 @@ pub(super) fn ranges_of_region(account: AccountNumber, region: &RegionSpec) -> V
 
 /// On a node that a recovery has fenced, leaves out the shards that have no quorum among the fenced
 /// nodes. They cannot be read there, and the survivors have all their writes.
-fn salvageable(core: &Core, ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+pub(super) fn salvageable(core: &Core, ranges: Vec<KeyRange>) -> Vec<KeyRange> {
     let Some(recovery) = core.host.fenced_by().filter(Failover::is_recovery) else { return ranges };
     let table = core.routes.table();
     let fenced = table.iter().filter(|shard| {
@@ -164,7 +166,7 @@ impl Core {
         // Where few anchors pass, a page ends in time with what it has, if only with how far it came.
         let reserve = deadline.remaining() / 2;
         let mut reroutings = rounds(deadline);
-        let (mut width, width_max) = (1, self.limits.fan_out_max.clamp(1, WAVE_SHARDS_MAX));
+        let (mut width, width_max) = (1, wave_width_max(self));
         while let Some(first) = ranges.first().copied() {
             let has_advanced = begun != Some(first.start);
             let must_end = || !query.passes_over && has_advanced && deadline.remaining() < reserve;
@@ -221,6 +223,42 @@ fn is_full(query: &PageQuery, page: &Page) -> bool {
     query.limit <= page.anchors.len() || (!query.passes_over && LIST_BYTES_MAX <= bytes())
 }
 
+pub(super) fn wave_width_max(core: &Core) -> usize {
+    core.limits.fan_out_max.clamp(1, WAVE_SHARDS_MAX)
+}
+
+/// The answers of a wave in key order, each after the end of its shard's keys.
+type Answers<'a, Reply> =
+    FuturesOrdered<BoxFuture<'a, (Option<Key>, Result<(Reply, Served), Asked>)>>;
+
+/// Sends the first `width` shards of the ranges what `request` makes of their parts of a listing.
+pub(super) fn wave<'a, R: ShardRead + Send + 'a>(
+    router: Router<'a>,
+    query: &'a PageQuery,
+    ranges: &[KeyRange],
+    width: usize,
+    request: impl Fn(ListQuery) -> R + Copy + Send + 'a,
+) -> Result<Answers<'a, R::Reply>, Asked> {
+    let table = router.core.routes.table();
+    let (mut answers, mut unasked) = (Answers::new(), ranges.to_vec());
+    for _ in 0..width {
+        let Some(first) = unasked.first() else { break };
+        let Some(shard) = table.of_key(first.start).cloned() else { break };
+        let inside = unasked.iter().map(|range| range.intersect(&shard.range));
+        let ranges: Vec<KeyRange> = inside.filter(|range| !range.is_empty()).collect();
+        let end = shard.range.end;
+        unasked = end.map_or_else(Vec::new, |end| from(&unasked, end));
+        answers.push_back(Box::pin(async move {
+            let PageQuery { space, region, limit, .. } = *query;
+            let filter = query.filter.clone();
+            let list =
+                move |read| request(ListQuery { ranges, space, region, filter, limit, read });
+            (end, router.ask(&shard, list).await)
+        }));
+    }
+    if answers.is_empty() { Err(Asked::Failed(router.unowned())) } else { Ok(answers) }
+}
+
 /// Asks the first `width` shards of the ranges at once, and removes from the ranges what it has added to
 /// the page. An error is that of the first range that is left.
 async fn ask_wave(
@@ -230,25 +268,8 @@ async fn ask_wave(
     ranges: &mut Vec<KeyRange>,
     page: &mut Page,
 ) -> Result<(), Asked> {
-    let (table, limit) = (router.core.routes.table(), query.limit - page.anchors.len());
-    let (mut answers, mut unasked) = (FuturesOrdered::new(), ranges.clone());
-    for _ in 0..width {
-        let Some(first) = unasked.first() else { break };
-        let Some(shard) = table.of_key(first.start).cloned() else { break };
-        let inside = unasked.iter().map(|range| range.intersect(&shard.range));
-        let inside: Vec<KeyRange> = inside.filter(|range| !range.is_empty()).collect();
-        let end = shard.range.end;
-        unasked = end.map_or_else(Vec::new, |end| from(&unasked, end));
-        answers.push_back(async move {
-            let (space, region, filter) = (query.space, query.region, query.filter.clone());
-            let list = |read| ListQuery { ranges: inside, space, region, filter, limit, read };
-            let answer = router.ask(&shard, list).await;
-            (end, answer)
-        });
-    }
-    if answers.is_empty() {
-        return Err(Asked::Failed(router.unowned()));
-    }
+    let limit = query.limit - page.anchors.len();
+    let mut answers = wave(router, query, ranges, width, move |it| ListQuery { limit, ..it })?;
     while let Some((end, answer)) = answers.next().await {
         let ((mut anchors, next), served) = answer?;
         let room = query.limit - page.anchors.len();
@@ -265,7 +286,7 @@ async fn ask_wave(
 }
 
 /// What is left of ranges from a key on.
-fn from(ranges: &[KeyRange], start: Key) -> Vec<KeyRange> {
+pub(super) fn from(ranges: &[KeyRange], start: Key) -> Vec<KeyRange> {
     let rest = KeyRange { start, end: None };
     let left = ranges.iter().map(|range| range.intersect(&rest));
     left.filter(|range| !range.is_empty()).collect()

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anchorhold_consensus::MappedAnchor;
 use anchorhold_model::{Anchor, AnchorId, Key};
+use anchorhold_proto::query::{GroupCounts, Grouping, Order, SortKey};
 use anchorhold_proto::v1;
 use prost::Message as _;
 
@@ -62,6 +63,12 @@ shard_reads! {
     ListQuery => (Vec<Arc<Anchor>>, Option<Key>):
         query => ShardRequest::List(query),
         ShardReply::Listed { anchors, next, .. } => (anchors, next);
+    (ListQuery, Grouping) => (GroupCounts, Option<Key>):
+        (query, grouping) => ShardRequest::Count(query, grouping),
+        ShardReply::Counted(counts, next, _) => (*counts, next);
+    (ListQuery, Order, Option<SortKey>) => (Vec<Arc<Anchor>>, Option<SortKey>):
+        (query, order, after) => ShardRequest::Ordered(query, order, after),
+        ShardReply::Ordered(anchors, stop, _) => (anchors, stop);
     NearestQuery => Vec<(f64, Arc<Anchor>)>:
         query => ShardRequest::Nearest(query),
         ShardReply::Found { anchors, .. } => anchors;

@@ -10,6 +10,7 @@ use std::ops::Bound;
 use anchorhold_localization::{ForestConfig, MergeJob, MergedTree};
 use anchorhold_model::apply::OPERATION_KEEP_MS;
 use anchorhold_model::{Anchor, AnchorId, Changes, Key, OperationId, RequestId, Timestamp};
+use anchorhold_proto::query::Summary;
 use anchorhold_storage::StateError;
 
 use super::forest::{ForestKey, Snapshot};
@@ -18,6 +19,7 @@ use super::positions::{Location, Positions, PositionsBuild};
 use super::projections::{ProjectionBuild, Projections, Scanned};
 use super::radio::{self, RadioIndex, RadioTags};
 use super::readers::Selection;
+use super::summaries::Summaries;
 use super::view::Change;
 pub use super::view::{Filter, Inheritance, Inherited, View};
 use super::{Frame, Source};
@@ -26,6 +28,8 @@ use super::{Frame, Source};
 pub struct Contents {
     /// Empty until the index is built.
     pub(super) positions: Positions,
+    /// Of the anchors that have a position.
+    pub(super) summaries: Summaries,
     expiries: Expiries,
     /// Of all stored rows, expired ones included. Empty until the index is built.
     pub(super) radio: RadioIndex,
@@ -71,6 +75,7 @@ pub struct SweepRules {
 /// What a scan of the records found.
 pub struct Loaded {
     positions: Positions,
+    summaries: Summaries,
     expiries: Expiries,
     radio: RadioIndex,
     maps: MapSizes,
@@ -80,6 +85,7 @@ pub struct Loaded {
 #[derive(Clone, Debug)]
 struct Place {
     location: Location,
+    summary: Summary,
     radio: RadioTags,
     map_bytes: Option<u32>,
     expire_time: Option<Timestamp>,
@@ -110,6 +116,7 @@ impl Contents {
     pub fn building(config: ForestConfig) -> Self {
         Self {
             positions: Positions::new(config, Projections::Unused),
+            summaries: Summaries::default(),
             expiries: Expiries::default(),
             radio: RadioIndex::default(),
             maps: MapSizes::default(),
@@ -173,6 +180,7 @@ impl Contents {
         // Built twice: the changes since the first time are not in what the second one saw.
         let Some(pending) = self.pending.take() else { return };
         self.positions = loaded.positions;
+        self.summaries = loaded.summaries;
         self.expiries = loaded.expiries;
         self.radio = loaded.radio;
         self.maps = loaded.maps;
@@ -346,12 +354,17 @@ impl Contents {
         let expire_time = place.as_ref().and_then(|place| place.expire_time);
         self.expiries.set(id, expire_time);
         let place = place.filter(|_| expire_time.is_none_or(|time| shard_time < time));
+        match &place {
+            Some(place) => self.summaries.insert(&place.summary, place.location.is_public()),
+            None => self.summaries.remove(id),
+        }
         self.positions.set(id, place.map(|place| place.location), touched);
     }
 
     /// Takes out what has expired.
     fn hide_expired(&mut self, shard_time: Timestamp, touched: &mut BTreeSet<ForestKey>) {
         for id in self.expiries.newly_past(shard_time) {
+            self.summaries.remove(id);
             self.positions.set(id, None, touched);
         }
     }
@@ -380,10 +393,12 @@ impl Loaded {
         let mut positions = PositionsBuild::new(config, is_projected);
         let (mut expiries, mut maps) = (Expiries::default(), MapSizes::default());
         let (mut radio, mut operations) = (RadioIndex::default(), Vec::new());
+        let mut summaries = Summaries::default();
         source.scan(
             &mut |anchor| {
                 if let Some(frame) = Frame::of(anchor.id) {
                     positions.add(frame, &anchor);
+                    summaries.insert(&Summary::of(&anchor), anchor.audience.is_empty());
                     expiries.set(anchor.id, anchor.expire_time);
                     radio.set(anchor.id.key(), radio::tags_of(&anchor));
                     maps.set(anchor.id, map_sizes::bytes_of(&anchor));
@@ -394,7 +409,7 @@ impl Loaded {
         let positions = positions
             .finish()
             .map_err(|error| StateError::Damaged { reason: error.to_string() })?;
-        Ok(Self { positions, expiries, radio, maps, operations })
+        Ok(Self { positions, summaries, expiries, radio, maps, operations })
     }
 }
 
@@ -402,7 +417,13 @@ impl Place {
     fn of(anchor: &Anchor, is_projected: bool) -> Self {
         let (location, radio) = (Location::of(anchor, is_projected), radio::tags_of(anchor));
         let map_bytes = map_sizes::bytes_of(anchor);
-        Self { location, radio, map_bytes, expire_time: anchor.expire_time }
+        Self {
+            location,
+            summary: Summary::of(anchor),
+            radio,
+            map_bytes,
+            expire_time: anchor.expire_time,
+        }
     }
 }
 

@@ -20,10 +20,14 @@ use super::sorted_set::SortedSet;
 #[derive(Default)]
 pub(super) struct Lists {
     anchors: BTreeMap<AnchorId, Arc<ListedAnchor>>,
-    by_id: SortedSet<Posting<false>>,
+    by_id: IdPostings,
     by_position: SpatialPostings,
     restricted: usize,
 }
+
+/// All lists in the order of ids.
+#[derive(Clone, Default)]
+pub(super) struct IdPostings(SortedSet<Posting<false>>);
 
 /// What all postings of one anchor share.
 #[derive(Debug, PartialEq)]
@@ -64,7 +68,7 @@ impl Lists {
         }
         self.remove(anchor.id);
         for &list in &anchor.lists {
-            self.by_id.insert(&Posting { list, anchor: Arc::clone(&anchor) });
+            self.by_id.0.insert(&Posting { list, anchor: Arc::clone(&anchor) });
         }
         self.by_position.insert(&anchor);
         self.restricted += usize::from(anchor.is_restricted);
@@ -74,7 +78,7 @@ impl Lists {
     pub(super) fn remove(&mut self, id: AnchorId) -> Option<Arc<ListedAnchor>> {
         let anchor = self.anchors.remove(&id)?;
         for &list in &anchor.lists {
-            self.by_id.remove(&Posting { list, anchor: Arc::clone(&anchor) });
+            self.by_id.0.remove(&Posting { list, anchor: Arc::clone(&anchor) });
         }
         self.by_position.remove(&anchor);
         self.restricted -= usize::from(anchor.is_restricted);
@@ -96,19 +100,31 @@ impl Lists {
 
     /// The first ids of a list within a range, ascending.
     pub(super) fn ids(&self, list: u64, range: KeyRange, count_max: usize) -> Vec<AnchorId> {
+        self.by_id.ids(list, range, count_max)
+    }
+
+    /// The lists in the order of ids as they are now. It copies one pointer.
+    pub(super) fn snapshot_by_id(&self) -> IdPostings {
+        self.by_id.clone()
+    }
+
+    /// The lists as they are now, to search without a lock. It copies one pointer.
+    pub(super) fn snapshot(&self) -> SpatialPostings {
+        self.by_position.clone()
+    }
+}
+
+impl IdPostings {
+    /// As [`Lists::ids`].
+    pub(super) fn ids(&self, list: u64, range: KeyRange, count_max: usize) -> Vec<AnchorId> {
         let mut ids = Vec::new();
-        self.by_id.scan(&|it| (it.list, it.anchor.id.key()) < (list, range.start), &mut |it| {
+        self.0.scan(&|it| (it.list, it.anchor.id.key()) < (list, range.start), &mut |it| {
             let id = it.anchor.id;
             let is_wanted = it.list == list && range.contains_id(id) && ids.len() < count_max;
             ids.extend(is_wanted.then_some(id));
             is_wanted
         });
         ids
-    }
-
-    /// The lists as they are now, to search without a lock. It copies one pointer.
-    pub(super) fn snapshot(&self) -> SpatialPostings {
-        self.by_position.clone()
     }
 }
 

@@ -60,7 +60,7 @@ impl Location {
         Self { point, listed: listed.map(Arc::new) }
     }
 
-    fn is_public(&self) -> bool {
+    pub(super) fn is_public(&self) -> bool {
         self.listed.as_ref().is_none_or(|listed| !listed.is_restricted)
     }
 }

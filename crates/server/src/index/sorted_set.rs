@@ -37,10 +37,24 @@ impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
         &self.root
     }
 
-    /// Adds an item, unless the set has an equal one.
+    /// The item that equals this one.
+    pub(super) fn get(&self, item: &T) -> Option<&T> {
+        let mut node = &*self.root;
+        loop {
+            match node.items.binary_search(item) {
+                Ok(at) => return Some(&node.items[at]),
+                Err(after) => node = node.children.get(after.checked_sub(1)?)?,
+            }
+        }
+    }
+
+    /// Adds an item, in the place of an equal one.
     pub(super) fn insert(&mut self, item: &T) {
         Arc::make_mut(&mut self.root).edit_leaf(item, |items, item| {
-            let Err(at) = items.binary_search(item) else { return };
+            let at = match items.binary_search(item) {
+                Ok(at) => return items[at].clone_from(item),
+                Err(at) => at,
+            };
             if items.len() == items.capacity() {
                 items.reserve_exact(CAPACITY_STEP);
             }
@@ -68,7 +82,16 @@ impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
 
     /// Visits the items after those that `is_before` accepts, ascending, until `visit` returns false.
     pub(super) fn scan(&self, is_before: &dyn Fn(&T) -> bool, visit: &mut dyn FnMut(&T) -> bool) {
-        self.root.scan(is_before, visit);
+        self.scan_slices(is_before, &mut |items| items.iter().all(&mut *visit));
+    }
+
+    /// The same for the items of one leaf at a time. No slice is empty.
+    pub(super) fn scan_slices(
+        &self,
+        is_before: &dyn Fn(&T) -> bool,
+        visit: &mut dyn FnMut(&[T]) -> bool,
+    ) {
+        self.root.scan(Some(is_before), visit);
     }
 }
 
@@ -81,12 +104,17 @@ impl<T, S> Node<T, S> {
         self.children.is_empty()
     }
 
-    fn scan(&self, is_before: &dyn Fn(&T) -> bool, visit: &mut dyn FnMut(&T) -> bool) -> bool {
-        let start = self.items.partition_point(is_before);
+    fn scan(
+        &self,
+        mut is_before: Option<&dyn Fn(&T) -> bool>,
+        visit: &mut dyn FnMut(&[T]) -> bool,
+    ) -> bool {
+        let start = is_before.map_or(0, |is_before| self.items.partition_point(is_before));
         if self.is_leaf() {
-            return self.items[start..].iter().all(visit);
+            return start == self.items.len() || visit(&self.items[start..]);
         }
-        self.children[start.saturating_sub(1)..].iter().all(|child| child.scan(is_before, visit))
+        // Only the first of these children can have items to skip.
+        self.children[start.saturating_sub(1)..].iter().all(|it| it.scan(is_before.take(), visit))
     }
 }
 
@@ -168,6 +196,7 @@ mod tests {
             clones.push((set.clone(), expected.clone()));
         }
         for (set, expected) in &clones {
+            assert!((0..8_000).all(|item| set.get(&item) == expected.get(&item)));
             for (start, count_max) in [(0, usize::MAX), (4_000, 100), (8_000, 1)] {
                 let mut found = Vec::new();
                 set.scan(&|item| *item < start, &mut |item| {

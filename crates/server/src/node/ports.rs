@@ -181,7 +181,7 @@ async fn serve_clients(
     let (health, poll) = Health::new(Arc::clone(&core), &SERVICES, stopping.clone());
     let watching = tokio::spawn(poll);
     let health = HealthServer::new(health).accept_compressed(Gzip);
-    let door = Door::new(core).with_audit_log(config.audit_log.clone());
+    let door = Door::new(core).with_logs(config.audit_log.clone(), config.resolve_log.clone());
     let refreshing = tokio::spawn(door.clone().refresh_issuer_keys());
     let bytes_max = config.limits.message_bytes_max;
     // Who takes small requests only has answers as large as anybody's.

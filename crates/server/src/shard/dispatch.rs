@@ -449,6 +449,8 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
         | ShardRequest::CreatorRows { .. }
         | ShardRequest::Linked(..)
         | ShardRequest::List(_)
+        | ShardRequest::Count(..)
+        | ShardRequest::Ordered(..)
         | ShardRequest::Radio(_)
         | ShardRequest::Nearest(_) => share(left),
     }

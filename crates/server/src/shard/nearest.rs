@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::Replica;
-use anchorhold_model::{Anchor, AnchorId, ShardState};
+use anchorhold_localization::Neighbor;
+use anchorhold_model::{Anchor, AnchorId, KeyRange, ShardState, Timestamp};
+use anchorhold_proto::query::{POSITION_ERROR_M, Prefilter};
 use anchorhold_storage::StateError;
 
+use super::candidates::CandidateScan;
 use super::read::{Sight, failed, is_fresh};
 use super::{Routed, dispatch};
 use crate::core::Core;
@@ -19,6 +22,8 @@ use crate::protocol::{NearestQuery, ShardError, ShardReply};
 const INDEX_BUILD_WAIT: Duration = Duration::from_millis(50);
 /// Searches of one query, at most: the index is searched again when a record it named has changed.
 const SEARCHES_MAX: usize = 4;
+/// A search leaves the trees once summaries have ruled out so many more near anchors than it wants.
+const MISSES_MAX: usize = 256;
 
 impl Core {
     pub(super) async fn nearest(
@@ -51,9 +56,12 @@ impl Core {
             // A filter may have to look at every record.
             if effort.is_selective && room.is_none() {
                 let account = query.keys.start.account();
-                room = self.try_scan(account);
+                let seeks_maps = query.filter.feature_map_format.is_some();
+                let permits =
+                    self.limiters.for_search(seeks_maps && query.distance_m_max.is_finite());
+                room = self.try_scan(permits, account);
                 if room.is_none() {
-                    room = Some(self.wait_for_room(account, &begin_by).await?);
+                    room = Some(self.wait_for_room(permits, account, &begin_by).await?);
                     continue; // What was seen before the wait is staler by that.
                 }
             }
@@ -155,17 +163,24 @@ fn search(
         return Ok(Searched::Moved); // It was built just now, without them.
     }
     let (position, horizontal) = (query.position, query.horizontal.as_ref());
-    let neighbors = view
+    let (filter, prefilter) = (&query.filter, &Prefilter::new(&query.filter, None));
+    let summaries = prefilter.is_selective().then(|| index.summaries(filter)).flatten();
+    let (summaries, mut misses_left) = (summaries.as_ref(), MISSES_MAX + wanted);
+    let mut neighbors = view
         .search(position, horizontal, wanted, query.distance_m_max, &mut |id, may_be_in_band| {
             if !query.keys.contains_id(id) {
                 return false;
             }
-            if !is_selective && !looks_at_all {
+            // Taking every anchor soon ends a search that is given up.
+            if !is_selective && !looks_at_all || misses_left == 0 || failure.is_some() {
                 return true;
             }
-            if failure.is_some() || deadline.remaining().is_zero() {
-                // Nobody waits for the rest.
-                failure.get_or_insert(ShardError::TimeUp);
+            if deadline.has_passed() {
+                failure = Some(ShardError::TimeUp);
+                return false;
+            }
+            if summaries.and_then(|it| it.get(id)).is_some_and(|it| !prefilter.may_pass(it)) {
+                misses_left -= 1;
                 return false;
             }
             if !may_be_in_band() {
@@ -185,6 +200,61 @@ fn search(
     if let Some(error) = failure {
         return Err(error);
     }
+    if misses_left == 0 {
+        let space = KeyRange::of_space(query.keys.start.account(), query.space);
+        let ranges = [query.keys.intersect(&space)].into();
+        let scan = CandidateScan { replica, summaries, filter, prefilter, ranges, deadline };
+        neighbors = nearest_candidates(scan, query, wanted, shard_time, &mut loaded)?;
+    }
+    confirm(replica, query, wanted, (neighbors, loaded), sight)
+}
+
+/// The rows that a search has read, and that pass.
+type Passing = BTreeMap<AnchorId, Arc<Anchor>>;
+
+/// What a search of the trees gives, for a filter that few near anchors pass: it ranks all candidates
+/// by their summaries, and reads rows until no other can be nearer.
+fn nearest_candidates(
+    scan: CandidateScan<'_>,
+    query: &NearestQuery,
+    wanted: usize,
+    shard_time: Timestamp,
+    loaded: &mut Passing,
+) -> Result<Vec<Neighbor<AnchorId>>, ShardError> {
+    let (replica, deadline, is_horizontal) =
+        (scan.replica, scan.deadline, query.horizontal.is_some());
+    let mut queue =
+        scan.rank(&|queue, batch| queue.add_by_distance(batch, query.position, is_horizontal))?;
+    let (mut nearest, mut reach_m) = (Vec::<Neighbor<AnchorId>>::new(), query.distance_m_max);
+    while let Some((bound_m, id)) = queue.pop().map(|(rank, id)| (f64::from_bits(rank), id))
+        && bound_m <= reach_m
+    {
+        if deadline.has_passed() {
+            return Err(ShardError::TimeUp);
+        }
+        let row = passing(replica, id, query).map_err(failed)?;
+        let Some(anchor) = row.filter(|anchor| anchor.is_visible(shard_time)) else { continue };
+        // One that has moved since keeps its summary's distance, by which `confirm` notices that.
+        let distance_m = query.distance_m(&anchor).clamp(bound_m, bound_m + 2.0 * POSITION_ERROR_M);
+        let at = nearest.partition_point(|it| (it.distance_m, it.item) < (distance_m, id));
+        if distance_m <= reach_m && at < wanted {
+            loaded.insert(id, anchor);
+            nearest.insert(at, Neighbor { item: id, distance_m });
+            nearest.truncate(wanted);
+            reach_m = nearest.get(wanted - 1).map_or(reach_m, |last| last.distance_m);
+        }
+    }
+    Ok(nearest)
+}
+
+/// Compares the neighbors that the index has named with their rows.
+fn confirm(
+    replica: &Replica,
+    query: &NearestQuery,
+    wanted: usize,
+    (neighbors, mut loaded): (Vec<Neighbor<AnchorId>>, Passing),
+    sight: &mut Sight,
+) -> Result<Searched, ShardError> {
     // Who was left out is no nearer than the last of them, if it was left out for being far away.
     let horizon_m = neighbors.last().filter(|_| wanted <= neighbors.len());
     let horizon_m = horizon_m.map(|last| last.distance_m);

@@ -31,13 +31,15 @@ pub(super) async fn search(
     deadline: &Deadline,
 ) -> Result<ShardReply, ShardError> {
     let (account, level) = (query.keys.start.account(), query.read.level);
+    let permits =
+        core.limiters.for_search(first.is_some() || query.filter.feature_map_format.is_some());
     let (mut place, mut ticks) = (None, 0);
     loop {
         let view = core.view(replica, &query.read, routed, deadline).await?;
         let viewed = core.clock.monotonic();
-        place = place.or_else(|| core.try_scan(account));
+        place = place.or_else(|| core.try_scan(permits, account));
         if place.is_none() {
-            place = Some(core.wait_for_room(account, deadline).await?);
+            place = Some(core.wait_for_room(permits, account, deadline).await?);
             continue; // The view has aged during the wait.
         }
         let index = core.indexes.shard(replica.shard_id()).filter(|index| !index.is_inheriting());

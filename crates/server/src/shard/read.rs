@@ -7,18 +7,25 @@ use std::time::Duration;
 use anchorhold_consensus::{MapRepair, NodeLiveness, ReadView, Replica};
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardState, Timestamp};
 use anchorhold_proto::convert::FilterSpec;
+use anchorhold_proto::query::Prefilter;
 use anchorhold_storage::StateError;
 
+use super::candidates::CandidateScan;
 use super::{Routed, region};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::index::ShardIndex;
-use crate::limits::permits::{Bounds, Permit};
-use crate::protocol::{Level, ListQuery, Read, ShardCall, ShardError, ShardReply, ShardRequest};
+use crate::index::summaries::SummaryView;
+use crate::limits::permits::{Bounds, Permit, Permits};
+use crate::protocol::{
+    Level, ListQuery, Read, Served, ShardCall, ShardError, ShardReply, ShardRequest,
+};
 use crate::shard::dispatch;
 
-/// Listings of one subject that scan at once.
-const SUBJECT_LISTS_MAX: usize = 2;
+/// The turns of a subject's listings and counts, and how many of them scan at once.
+const SUBJECT_LISTS: (&str, usize) = ("list in a shard", 2);
+/// Rows of candidates that a listing reads at once.
+const ROW_BATCH: usize = 64;
 /// A token's listing follows the index if at least one in so many anchors is restricted. Otherwise a
 /// scan is faster.
 const RESTRICTED_ONE_IN: u64 = 16;
@@ -43,7 +50,7 @@ pub(crate) const LIST_BYTES_MAX: usize = 3 << 20;
 pub(super) struct Sight {
     pub(super) shard_time: Timestamp,
     /// Expiries up to here may have passed; `None` if the read does not care.
-    due_until: Option<Timestamp>,
+    pub(super) due_until: Option<Timestamp>,
     /// The earliest of them. A later one may be due in a moment only, and a tick for that is none for
     /// those that are due.
     pub(super) due: Option<Timestamp>,
@@ -59,6 +66,15 @@ impl Sight {
             self.due = Some(self.due.map_or(expire_time, |due| due.min(expire_time)));
         }
         visible
+    }
+}
+
+impl ListQuery {
+    /// Whether an anchor lies in the space and the region, and passes the filter.
+    pub(super) fn accepts(&self, anchor: &Anchor) -> bool {
+        self.space.is_none_or(|space| space == anchor.pose.space())
+            && self.region.is_none_or(|region| region.holds(anchor))
+            && self.filter.passes(anchor)
     }
 }
 
@@ -156,8 +172,8 @@ impl Core {
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
         let account = query.ranges.first().map(|range| range.start.account());
-        let work = ("list in a shard", SUBJECT_LISTS_MAX);
-        let _turn = super::turn::wait(self, (account, &query.filter), work, deadline).await?;
+        let _turn =
+            super::turn::wait(self, (account, &query.filter), SUBJECT_LISTS, deadline).await?;
         let ((anchors, next), view) = self
             .read(replica, &query.read, routed, deadline, account, &mut |view, sight| {
                 let range = view.shard.descriptor.range;
@@ -169,13 +185,6 @@ impl Core {
                 {
                     return Ok((Vec::new(), None));
                 }
-                let is_indexed =
-                    query.filter.feature_map_format.is_some() || query.filter.creator.is_some();
-                let skips_rows = |index: &&ShardIndex| {
-                    is_indexed && !index.is_inheriting()
-                        || query.filter.viewer.is_some()
-                            && view.shard.anchors < index.restricted() * RESTRICTED_ONE_IN
-                };
                 let mut result = Ok((Vec::new(), None));
                 self.offload.in_place(&mut || {
                     let picked = match &index {
@@ -185,8 +194,8 @@ impl Core {
                     result = match picked {
                         Ok(Some(page)) => Ok(page),
                         Ok(None) => {
-                            let index = index.as_deref().filter(skips_rows);
-                            scan((replica, index), range, query, sight, deadline)
+                            let rows = RowSource::choose(index.as_deref(), &view.shard, query);
+                            scan((replica, &rows), range, query, sight, deadline)
                         }
                         Err(error) => Err(error),
                     };
@@ -208,8 +217,8 @@ impl Core {
     }
 
     /// A place among the long reads of this node, if there is one at once.
-    pub(super) fn try_scan(&self, account: AccountNumber) -> Option<Permit> {
-        self.limiters.scans.try_acquire(Some(account), Bounds::half_of(self.limits.scans_max)).ok()
+    pub(super) fn try_scan(&self, permits: &Permits, account: AccountNumber) -> Option<Permit> {
+        permits.try_acquire(Some(account), Bounds::half_of(self.limits.scans_max)).ok()
     }
 
     /// Waits for a place among the long reads of this node. Not for all of the time that is left:
@@ -219,11 +228,11 @@ impl Core {
     /// [`ShardError::Busy`] if there is none in time.
     pub(super) async fn wait_for_room(
         &self,
+        permits: &Permits,
         account: AccountNumber,
         deadline: &Deadline,
     ) -> Result<Permit, ShardError> {
-        let place =
-            self.limiters.scans.acquire(Some(account), Bounds::half_of(self.limits.scans_max));
+        let place = permits.acquire(Some(account), Bounds::half_of(self.limits.scans_max));
         let waited = tokio::time::timeout(deadline.remaining() / 2, place);
         waited.await.ok().flatten().ok_or(ShardError::Busy)
     }
@@ -244,9 +253,10 @@ impl Core {
             let mut view = self.view(replica, read, routed, deadline).await?;
             let mut taken = None;
             if let Some(account) = account {
-                taken = self.try_scan(account);
+                taken = self.try_scan(&self.limiters.scans, account);
                 if taken.is_none() {
-                    taken = Some(self.wait_for_room(account, deadline).await?);
+                    taken =
+                        Some(self.wait_for_room(&self.limiters.scans, account, deadline).await?);
                     // What was seen before the wait is staler by that.
                     view = self.view(replica, read, routed, deadline).await?;
                 }
@@ -342,6 +352,35 @@ impl Core {
     }
 }
 
+/// What a read makes of its candidates.
+type Look<'a, T> = dyn Fn(CandidateScan<'_>, &mut Sight) -> Result<T, ShardError> + Sync + 'a;
+
+/// Waits as a listing does, and then looks at a query's candidates off the async threads.
+pub(super) async fn read_candidates<T>(
+    core: &Core,
+    replica: &Arc<Replica>,
+    query: &ListQuery,
+    routed: &Routed,
+    deadline: &Deadline,
+    look: &Look<'_, T>,
+) -> Result<(T, Served), ShardError> {
+    let (filter, account) = (&query.filter, query.ranges.first().map(|it| it.start.account()));
+    let _turn = super::turn::wait(core, (account, filter), SUBJECT_LISTS, deadline).await?;
+    let prefilter = &Prefilter::new(filter, query.region);
+    let mut look_at = |view: &ReadView, sight: &mut Sight| {
+        let index = core.indexes.shard(replica.shard_id());
+        let index = index.filter(|it| it.has_reached(view.shard.revision, view.shard.shard_time));
+        let summaries = index.and_then(|index| index.summaries(filter));
+        let ranges = query.ranges.iter().map(|it| it.intersect(&view.shard.descriptor.range));
+        let (summaries, ranges) = (summaries.as_ref(), ranges.collect());
+        let scan = CandidateScan { replica, summaries, filter, prefilter, ranges, deadline };
+        core.offload.blocking(|| look(scan, sight))
+    };
+    let (seen, view) =
+        core.read(replica, &query.read, routed, deadline, account, &mut look_at).await?;
+    Ok((seen, core.served(replica, &replica.state(), view.staleness, query.read.level)))
+}
+
 /// Whether a state that may be so stale will do.
 pub(super) fn is_fresh(level: Level, staleness: Option<Duration>) -> bool {
     match level {
@@ -384,16 +423,75 @@ pub(super) fn visit_ids(
     Ok(true)
 }
 
-/// Visits the rows of a range in order. With an index, only the filter's candidates.
-fn visit_range(
-    (replica, index): (&Replica, Option<&ShardIndex>),
-    (mut range, filter): (KeyRange, &FilterSpec),
+/// What names the rows that a listing reads.
+enum RowSource<'a> {
+    All,
+    Postings(&'a ShardIndex),
+    Summaries(SummaryView, Box<Prefilter>),
+}
+
+impl<'a> RowSource<'a> {
+    fn choose(index: Option<&'a ShardIndex>, shard: &ShardState, query: &ListQuery) -> Self {
+        let Some(index) = index.filter(|index| !index.is_inheriting()) else { return Self::All };
+        let filter = &query.filter;
+        if filter.feature_map_format.is_some() || filter.creator.is_some() {
+            return Self::Postings(index);
+        }
+        let prefilter = Prefilter::new(filter, query.region);
+        if prefilter.is_selective()
+            && let Some(summaries) = index.summaries(filter)
+        {
+            return Self::Summaries(summaries, Box::new(prefilter));
+        }
+        let hides_many =
+            filter.viewer.is_some() && shard.anchors < index.restricted() * RESTRICTED_ONE_IN;
+        if hides_many { Self::Postings(index) } else { Self::All }
+    }
+}
+
+/// Visits the rows of candidates. After the scan's deadline, also rows at which the visitor can stop.
+fn visit_candidates(
+    mut scan: CandidateScan<'_>,
     visit: &mut dyn FnMut(Arc<Anchor>) -> ControlFlow<()>,
-) -> Result<(), StateError> {
-    let Some(index) = index else { return replica.scan_anchors(range, visit) };
+) -> Result<(), ShardError> {
+    while let Some(batch) = scan.next_batch()? {
+        for some in batch.chunks(ROW_BATCH) {
+            let ids = Vec::from_iter(some.iter().map(|it| it.summary.id));
+            let rows = scan.replica.anchors(&ids).map_err(failed)?;
+            if rows.into_iter().flatten().try_for_each(&mut *visit).is_break() {
+                return Ok(());
+            }
+        }
+        // One that passes is a candidate of the next batch, and must not be visited twice.
+        if scan.deadline.has_passed()
+            && let Some(anchor) = scan.stopping_point()?.filter(|it| !scan.filter.passes(it))
+            && visit(anchor).is_break()
+        {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Visits the rows of a range that a source names, in order.
+fn visit_range(
+    (replica, source): (&Replica, &RowSource<'_>),
+    (mut range, filter): (KeyRange, &FilterSpec),
+    deadline: &Deadline,
+    visit: &mut dyn FnMut(Arc<Anchor>) -> ControlFlow<()>,
+) -> Result<(), ShardError> {
+    let index = match source {
+        RowSource::All => return replica.scan_anchors(range, visit).map_err(failed),
+        RowSource::Summaries(summaries, prefilter) => {
+            let (summaries, ranges) = (Some(summaries), [range].into());
+            let scan = CandidateScan { replica, summaries, filter, prefilter, ranges, deadline };
+            return visit_candidates(scan, visit);
+        }
+        RowSource::Postings(index) => index,
+    };
     loop {
         let ids = index.candidate_ids(range, filter, INDEX_BATCH);
-        let wants_more = visit_ids(replica, &ids, visit)?;
+        let wants_more = visit_ids(replica, &ids, visit).map_err(failed)?;
         match ids.get(INDEX_BATCH - 1).and_then(|last| last.key().next()) {
             Some(next) if wants_more => range.start = next,
             Some(_) | None => return Ok(()),
@@ -402,7 +500,7 @@ fn visit_range(
 }
 
 fn scan(
-    source: (&Replica, Option<&ShardIndex>),
+    source: (&Replica, &RowSource<'_>),
     owned: KeyRange,
     query: &ListQuery,
     sight: &mut Sight,
@@ -410,21 +508,21 @@ fn scan(
 ) -> Result<Listed, ShardError> {
     let mut anchors = Vec::new();
     let (mut rows, mut bytes, mut hidden, mut is_late) = (0, 0, 0_usize, false);
+    let stop_by = deadline.three_quarters();
     for range in &query.ranges {
         let mut next = None;
         let keys = (range.intersect(&owned), &query.filter);
-        visit_range(source, keys, &mut |anchor| {
+        visit_range(source, keys, &stop_by, &mut |anchor| {
             // A page token tells where the scan has stopped, so that is never at a hidden anchor.
             if !query.filter.sees(&anchor) {
                 hidden += 1;
                 is_late = hidden.is_multiple_of(HIDDEN_ROWS_PER_CHECK) && deadline.has_passed();
                 return if is_late { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
             }
-            let is_meant = query.space.is_none_or(|space| space == anchor.pose.space())
-                && query.region.is_none_or(|region| region.holds(&anchor))
-                && query.filter.passes(&anchor);
+            let is_meant = query.accepts(&anchor);
             let is_full = query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes;
             if LIST_ROWS_MAX <= rows
+                || 0 < rows && stop_by.has_passed()
                 || is_full && may_stop_at(query, is_meant && sight.sees(&anchor))
             {
                 next = Some(anchor.id.key());
@@ -436,8 +534,7 @@ fn scan(
                 anchors.push(anchor);
             }
             ControlFlow::Continue(())
-        })
-        .map_err(failed)?;
+        })?;
         if is_late {
             return Err(ShardError::TimeUp);
         }

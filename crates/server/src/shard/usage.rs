@@ -88,7 +88,9 @@ async fn visit_creator(
     }
     let _permit = match index {
         Some(_) => None,
-        None => Some(core.wait_for_room(keys.start.account(), deadline).await?),
+        None => {
+            Some(core.wait_for_room(&core.limiters.scans, keys.start.account(), deadline).await?)
+        }
     };
     let keys = keys.intersect(&shard.descriptor.range);
     let mut visit = |anchor: Arc<Anchor>| match anchor.creator == creator {

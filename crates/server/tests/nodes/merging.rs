@@ -14,7 +14,7 @@ use crate::healing::{read_all, write};
 use crate::splitting::{core, quick, shards, start};
 
 /// No merge but those that are asked for.
-fn by_hand(config: &mut NodeConfig) {
+pub(crate) fn by_hand(config: &mut NodeConfig) {
     quick(config);
     config.placement.split_anchors = 0;
     config.placement.split_load = 0;
@@ -29,7 +29,7 @@ fn by_itself(config: &mut NodeConfig) {
 }
 
 /// All shards, by key, once each is known and led.
-async fn in_order(core: &Arc<Core>, count: usize) -> Vec<ShardId> {
+pub(crate) async fn in_order(core: &Arc<Core>, count: usize) -> Vec<ShardId> {
     eventually("all shards are known and led", || async {
         shards(core).await.filter(|shards| shards.len() == count)
     })
@@ -40,7 +40,7 @@ async fn in_order(core: &Arc<Core>, count: usize) -> Vec<ShardId> {
     all.into_iter().map(|shard| shard.shard_id).collect()
 }
 
-fn merge_of(core: &Core, source: ShardId, target: ShardId) -> CatalogCommand {
+pub(crate) fn merge_of(core: &Core, source: ShardId, target: ShardId) -> CatalogCommand {
     let operator = Operator {
         shard_id: source,
         epoch: core.catalog().shards[&source].epoch,

@@ -80,6 +80,10 @@ const ANCHOR_METHODS: &[Row] = &[
     ("ListAnchors", Role(Reader), ByPlace, |_| {
         v1::ListAnchorsRequest { region: Some(around_here()), ..Default::default() }.encode_to_vec()
     }),
+    ("CountAnchors", Role(Reader), ByPlace, |_| {
+        v1::CountAnchorsRequest { region: Some(around_here()), ..Default::default() }
+            .encode_to_vec()
+    }),
     ("Watch", Role(Reader), ByPlace, |_| {
         v1::WatchRequest { region: Some(around_here()), ..Default::default() }.encode_to_vec()
     }),

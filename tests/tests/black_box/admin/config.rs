@@ -33,6 +33,7 @@ fn a_configuration_is_checked_as_by_a_start_and_nothing_is_created() {
         ("[limits]\nscans_max = 0".to_owned(), "limits.scans_max"),
         ("[admin_key]\nfile = 'missing'".to_owned(), "admin_key.file"),
         ("audit_log = 'missing/audit.log'".to_owned(), "audit_log"),
+        ("resolve_log = 'certs'".to_owned(), "resolve_log"),
         ("audit_log = 'certs'".to_owned(), "audit_log"),
         ("aliked_weights = 'missing.pth'".to_owned(), "aliked_weights: cannot read"),
         ("aliked_weights = 'truncated.pth'".to_owned(), "it has only 2 of 794859 bytes"),

@@ -90,6 +90,17 @@ impl Upgrade {
             if 0 < done {
                 for endpoint in terminal.state().endpoints() {
                     terminal.fails(&format!("cluster finalize --endpoint {endpoint}"), 5, "");
+                    let remove = format!("anchor rm --where quality=2 --yes --endpoint {endpoint}");
+                    terminal.fails(&remove, 5, "NOT_FINALIZED");
+                    assert_ne!(
+                        terminal.json(&format!("anchor count --endpoint {endpoint}"))["anchors"],
+                        0
+                    );
+                    assert_ne!(
+                        terminal
+                            .stdout(&format!("export --changed-since 1h --endpoint {endpoint}")),
+                        ""
+                    );
                 }
             }
             let name = node.name;

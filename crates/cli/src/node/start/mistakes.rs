@@ -72,6 +72,7 @@ fn paths(config: &mut NodeConfig) -> impl Iterator<Item = (&'static str, &mut Pa
     let single = [
         ("data_dir", Some(&mut config.data_dir)),
         ("audit_log", config.audit_log.as_mut()),
+        ("resolve_log", config.resolve_log.as_mut()),
         ("aliked_weights", config.aliked_weights.as_mut()),
         ("admin_key.file", config.admin_key.file.as_mut()),
         ("tls.cert_file", config.tls.cert_file.as_mut()),

@@ -131,6 +131,7 @@ async fn reopen(
                 response_bytes_max: None,
                 is_in_url: false,
                 audit: None,
+                resolve_log: None,
             };
             if let Err(failure) = reopen_one(&call, account, shard, voters).await
                 && !is_settled(failure.reason)
@@ -202,6 +203,8 @@ async fn retire(call: &Call, shard: &ShardDescriptor, only_asks: bool) -> Result
         | ShardReply::FoundByRadio { .. }
         | ShardReply::Localized { .. }
         | ShardReply::Split { .. }
+        | ShardReply::Counted(..)
+        | ShardReply::Ordered(..)
         | ShardReply::Merged(_) => Err(unexpected()),
     }
 }

@@ -10,24 +10,24 @@ use anchorhold_model::{
 use anchorhold_proto::convert::{
     AnchorDraft, EITHER_KEY_PREFIX, ReadSpec, alias_from_wire, anchor_id_from_wire,
     anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,
-    list_from_wire, map_key, read_from_wire, request_id_from_wire, time_from_wire,
+    map_key, read_from_wire, request_id_from_wire, time_from_wire,
 };
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::text::snake_case;
 use anchorhold_proto::v1::anchor_service_server::AnchorService;
-use anchorhold_proto::{Failure, FieldError, PageToken, Reason, etag, v1};
+use anchorhold_proto::{Failure, FieldError, Reason, etag, v1};
 
 use super::batch_delete::batch_delete;
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
-use super::{confinement, feature_map, linked, quota, visibility};
+use super::{confinement, feature_map, listing, quota, visibility};
 use crate::api::admin::require_finalized;
 use crate::api::middleware::audit_delete::Deletes;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door, response_limit};
 use crate::auth::own;
 use crate::coordinator::failure::refused;
-use crate::coordinator::{Contributions, PageQuery, RoutedWrite, scoped_page};
+use crate::coordinator::{Contributions, RoutedWrite};
 
 /// The service.
 #[derive(Clone)]
@@ -61,7 +61,8 @@ service! {
         get_feature_map(v1::GetFeatureMapRequest) -> v1::GetFeatureMapResponse = feature_map::get;
         delete_feature_map(v1::DeleteFeatureMapRequest) -> v1::DeleteFeatureMapResponse
             = feature_map::delete;
-        list_anchors(v1::ListAnchorsRequest) -> v1::ListAnchorsResponse = list;
+        list_anchors(v1::ListAnchorsRequest) -> v1::ListAnchorsResponse = listing::list;
+        count_anchors(v1::CountAnchorsRequest) -> v1::CountAnchorsResponse = listing::count;
     }
 }
 
@@ -471,54 +472,6 @@ async fn write_one(
         deletes.finish(&outcomes);
     }
     Ok((outcomes.pop().ok_or_else(lost)??, contributions))
-}
-
-async fn list(
-    call: Call,
-    request: v1::ListAnchorsRequest,
-) -> Result<v1::ListAnchorsResponse, Failure> {
-    let account = call.account()?;
-    let known_digest = request.known_digest.clone();
-    let mut spec = list_from_wire(account.0, request)?;
-    linked::check_listing(&call, &spec.filter, &spec.read).await?;
-    confinement::check_region(&call, spec.space, spec.region.as_ref())?;
-    call.confine(&mut spec.filter)?;
-    let mut query = PageQuery {
-        account,
-        space: spec.space,
-        region: spec.region,
-        filter: spec.filter,
-        after: spec.page_token.map(|token| Key(token.after)),
-        limit: spec.page_size,
-        read: spec.read,
-        passes_over: false,
-    };
-    let is_confined = query.filter.scope.is_some() || call.caller.is_for_known_ids();
-    let page = scoped_page(&call.core, &mut query, is_confined, &call.deadline).await;
-    call.check_unread()?;
-    let next = match (page.next, page.failure) {
-        (next, None) => next,
-        // What was found is a page of its own; the next one meets the failure again, or not.
-        (_, Some(_)) if !page.anchors.is_empty() => {
-            page.anchors.last().map(|anchor| anchor.id.key())
-        }
-        (_, Some((_, failure))) => return Err(failure),
-    };
-    let mut response = v1::ListAnchorsResponse {
-        digest: None,
-        anchors: page.anchors.iter().map(|anchor| anchor_to_wire(anchor)).collect(),
-        next_page_token: String::new(),
-        serving: Some(serving(&call.core, &page.contributions)),
-        session_token: session_token_of_read(&query.read.session, &page.contributions),
-    };
-    let kept = response_limit::fit_page(&mut response, call.response_bytes_max);
-    let next = if kept < page.anchors.len() { Some(page.anchors[kept - 1].id.key()) } else { next };
-    let token = next.map(|next| PageToken { after: next.0 }.encode(spec.query));
-    response.next_page_token = token.unwrap_or_default();
-    if query.filter.linked_to.is_some() {
-        linked::add_digest(&call, known_digest.as_deref(), &mut response);
-    }
-    Ok(response)
 }
 
 pub(super) fn not_found() -> Failure {

@@ -12,7 +12,6 @@ use anchorhold_mapping::is_blank;
 use anchorhold_proto::convert::{Prior, localize_from_wire, transform_from_wire};
 use anchorhold_proto::v1::localization_service_server::LocalizationService;
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
-use metrics::counter;
 use prost::Message as _;
 
 use super::build_map::build_map;
@@ -20,7 +19,7 @@ use super::host_anchor::host_anchor;
 use super::linked::add_linked;
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
-use super::{confinement, locate};
+use super::{confinement, locate, resolve_record};
 use crate::api::admin::require_finalized;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
@@ -29,7 +28,6 @@ use crate::coordinator::Contributions;
 use crate::coordinator::localize::{Frame, Localization};
 use crate::limits::permits::Bounds;
 use crate::limits::{OVERLOAD_PAUSE, overloaded};
-use crate::telemetry::name;
 
 /// The service.
 #[derive(Clone)]
@@ -54,6 +52,15 @@ service! {
 
 async fn localize(
     call: Call,
+    request: v1::LocalizeRequest,
+) -> Result<v1::LocalizeResponse, Failure> {
+    let outcome = search(&call, request).await;
+    resolve_record::record(&call, outcome.as_ref());
+    outcome
+}
+
+async fn search(
+    call: &Call,
     mut request: v1::LocalizeRequest,
 ) -> Result<v1::LocalizeResponse, Failure> {
     let account = call.account()?;
@@ -75,16 +82,16 @@ async fn localize(
     let mut spec = localize_from_wire(request)?;
     call.confine(&mut spec.filter)?;
     call.confine(&mut spec.linked_filter)?;
-    check_prior(&call, &spec.prior)?;
+    check_prior(call, &spec.prior)?;
     let tracking_from_camera = spec.observation.tracking_from_camera.map(transform_from_wire);
-    let observation = for_shards(&call, spec.observation).await?;
+    let observation = for_shards(call, spec.observation).await?;
     if let Prior::Anchors(ids) = &mut spec.prior {
-        replaced.resolve(&call, ids, &spec.read).await?;
+        replaced.resolve(call, ids, &spec.read).await?;
         // An anchor may be named by both its id and its alias.
         ids.sort_unstable();
         ids.dedup();
     }
-    skipped_names.resolve(&call, &mut spec.skipped, &spec.read).await?;
+    skipped_names.resolve(call, &mut spec.skipped, &spec.read).await?;
     let time_s = spec.time_s.filter(|_| call.core.host.protocol().has_format(FORMAT_6));
     let evidence = time_s.map(|time_s| Evidence::decode(time_s, &spec.evidence));
     let localization = Localization {
@@ -111,11 +118,9 @@ async fn localize(
     response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
     response.anchors.iter_mut().for_each(|it| finish(it, tracking_from_camera, spec.omit_inliers));
     if spec.include_linked && call.core.host.protocol().has_format(FORMAT_4) {
-        let linked = add_linked(&call, (&spec.linked_filter, &spec.read), &mut response);
+        let linked = add_linked(call, (&spec.linked_filter, &spec.read), &mut response);
         contributions.merge(&Box::pin(linked).await?);
     }
-    let result = if response.anchors.is_empty() { "not_found" } else { "found" };
-    counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(1);
     Ok(v1::LocalizeResponse {
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token_of_read(&spec.read.session, &contributions),

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::FORMAT_4;
+use anchorhold_consensus::{FORMAT_4, FORMAT_8};
 use anchorhold_model::{Anchor, AnchorId, Key};
 use anchorhold_proto::convert::{FilterSpec, ReadSpec, read_from_wire};
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
@@ -41,6 +41,9 @@ impl Call {
         }
         if filter.linked_to.is_some() {
             require_finalized(&self.core, FORMAT_4, "The filter by link")?;
+        }
+        if filter.expression.is_some() {
+            require_finalized(&self.core, FORMAT_8, "A filter's expression")?;
         }
         (filter.scope, filter.viewer) = (self.caller.scope(), self.caller.viewer().cloned());
         Ok(())

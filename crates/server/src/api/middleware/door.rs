@@ -23,7 +23,7 @@ use super::call_stats::Ended;
 use super::grpc::{budget, code_text, timeout_of};
 use super::service::ServiceRequest;
 use super::{admit, audit_event, response_limit, status_layer};
-use crate::audit::AuditLog;
+use crate::audit::{AuditLog, LogKind};
 use crate::auth::Caller;
 use crate::core::slow_calls::with_slowest_shard;
 use crate::core::{Core, isolation};
@@ -40,6 +40,7 @@ pub struct Door {
     methods: Arc<RwLock<BTreeMap<&'static str, MethodMetrics>>>,
     pub(crate) tokens: Arc<Verifier>,
     pub(super) audit: Option<Arc<AuditLog>>,
+    resolve_log: Option<Arc<AuditLog>>,
 }
 
 /// One authorized call.
@@ -56,6 +57,7 @@ pub struct Call {
     pub(crate) is_in_url: bool,
     /// Where deletes are logged, if there is an audit log.
     pub(crate) audit: Option<(Arc<AuditLog>, Attempt)>,
+    pub(crate) resolve_log: Option<Arc<AuditLog>>,
 }
 
 /// Marks a request that was a GET.
@@ -94,13 +96,15 @@ impl Door {
     /// The way into a node.
     pub fn new(core: Arc<Core>) -> Self {
         let tokens = Arc::new(Verifier::new(Arc::clone(&core.key_sets)));
-        Self { core, methods: Arc::default(), tokens, audit: None }
+        Self { core, methods: Arc::default(), tokens, audit: None, resolve_log: None }
     }
 
-    /// The same with an audit log in this file, if one is named.
-    pub(crate) fn with_audit_log(self, path: Option<PathBuf>) -> Self {
-        let (node, clock) = (self.core.place.node, Arc::clone(&self.core.clock));
-        Self { audit: path.map(|path| Arc::new(AuditLog::start(path, node, clock))), ..self }
+    /// The same with an audit log and a resolve log in these files, if they are named.
+    pub(crate) fn with_logs(self, audit: Option<PathBuf>, resolves: Option<PathBuf>) -> Self {
+        let (node, clock) = (self.core.place.node, &self.core.clock);
+        let start = |kind, path| Arc::new(AuditLog::start(kind, path, node, Arc::clone(clock)));
+        let audit = audit.map(|path| start(LogKind::AUDIT, path));
+        Self { audit, resolve_log: resolves.map(|path| start(LogKind::RESOLVE, path)), ..self }
     }
 
     /// Keeps the signing keys of the trusted OIDC issuers fresh.
@@ -196,7 +200,15 @@ impl Door {
         let (admitted, call) = match admission.await {
             Ok(admitted) => {
                 let (core, audit) = (Arc::clone(core), self.audit.clone().zip(Some(attempt)));
-                let call = Call { core, caller, deadline, response_bytes_max, is_in_url, audit };
+                let call = Call {
+                    core,
+                    caller,
+                    deadline,
+                    response_bytes_max,
+                    is_in_url,
+                    audit,
+                    resolve_log: self.resolve_log.clone(),
+                };
                 (Some(admitted), Ok(call))
             }
             Err(failure) => (None, Err(failure)),

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::credentials::area;
 use crate::multiplex::Line;
-use crate::{json, permissions};
+use crate::{json, permissions, queries};
 
 /// In different shards. The first is crowded with hidden anchors.
 const PLACES: [(f64, f64); 2] = [(47.0, 8.5), (-33.9, -70.7)];
@@ -211,7 +211,9 @@ impl History {
         let tagged = v1::Filter { tags_all: texts(&["x"]), ..Default::default() };
         let of_ann = v1::Filter { creator: "ann".to_owned(), ..Default::default() };
         let linked = v1::Filter { linked_to: self.doomed(), ..Default::default() };
-        [None, None, None, Some(tagged), Some(of_ann), Some(linked)]
+        let expression =
+            *["tags:'y' OR alias = 'a3'", "NOT quality > 0.3"].choose(&mut self.random).unwrap();
+        [None, None, None, queries::matching(expression), Some(tagged), Some(of_ann), Some(linked)]
             .choose(&mut self.random)
             .unwrap()
             .clone()
@@ -234,6 +236,19 @@ impl History {
                 v1::ListAnchorsRequest { region, filter, page_size, ..Default::default() };
         }
         self.listing.clone()
+    }
+
+    fn count(&mut self) -> v1::CountAnchorsRequest {
+        let groupings = [("", None), ("creator", None), ("", Some(3)), ("", Some(22))];
+        let (group_by, tile_zoom) = *groupings.choose(&mut self.random).unwrap();
+        let (region, filter) = (self.random.random::<bool>().then(|| self.region()), self.filter());
+        v1::CountAnchorsRequest {
+            region,
+            filter,
+            group_by: group_by.to_owned(),
+            tile_zoom,
+            ..Default::default()
+        }
     }
 
     fn locate(&mut self) -> v1::LocateRequest {
@@ -302,6 +317,7 @@ impl History {
                 v1::DeleteFeatureMapRequest { id: self.doomed(), etag, request_id }.encode_to_vec()
             }
             "ListAnchors" => self.list().encode_to_vec(),
+            "CountAnchors" => self.count().encode_to_vec(),
             "Locate" => self.locate().encode_to_vec(),
             "Localize" => self.localize().encode_to_vec(),
             "BuildMap" => v1::BuildMapRequest {
@@ -381,9 +397,9 @@ async fn run(seed: u64, rounds: usize) {
     for round in 0..rounds {
         let mut paths = Vec::from_iter(permissions::methods().into_iter().map(|it| it.0));
         paths.retain(|path| round == 0 || !path.contains(".admin."));
-        let searches =
-            paths.iter().filter(|it| it.ends_with("/Locate") || it.ends_with("/ListAnchors"));
-        paths.extend(Vec::from_iter(searches.cycle().take(8).cloned()));
+        let searches = ["/Locate", "/ListAnchors", "/CountAnchors"];
+        let searches = paths.iter().filter(|it| searches.iter().any(|name| it.ends_with(name)));
+        paths.extend(Vec::from_iter(searches.cycle().take(12).cloned()));
         paths.shuffle(&mut history.random);
         history.change_hidden(&with).await;
         history.change_audience([&with, &without]).await;
@@ -425,4 +441,73 @@ async fn no_answer_to_a_token_depends_on_anchors_that_it_may_not_see() {
     for seed in 0..seeds {
         run(seed, 16).await;
     }
+}
+
+/// Every page of two ordered listings and of a count, for each kind of token.
+async fn pages(twin: &Twin) -> Vec<Value> {
+    let mut pages = Vec::new();
+    for token in 2..twin.tokens.len() {
+        for order_by in ["create_time", "update_time desc", ""] {
+            let mut next = Some(String::new());
+            while let Some(page_token) = next {
+                let (method, request) = if order_by.is_empty() {
+                    let group_by = "properties.text".to_owned();
+                    (
+                        "Count",
+                        v1::CountAnchorsRequest { group_by, page_token, ..Default::default() }
+                            .encode_to_vec(),
+                    )
+                } else {
+                    let (order_by, filter) = (order_by.to_owned(), queries::matching("tags:'x'"));
+                    (
+                        "List",
+                        v1::ListAnchorsRequest {
+                            order_by,
+                            filter,
+                            page_size: 50,
+                            page_token,
+                            ..Default::default()
+                        }
+                        .encode_to_vec(),
+                    )
+                };
+                let path = format!("/anchorhold.v1.AnchorService/{method}Anchors");
+                let page = twin.ask(&path, (token, 0), request).await;
+                next = page["nextPageToken"].as_str().map(str::to_owned);
+                pages.push(page);
+            }
+        }
+    }
+    pages
+}
+
+/// An order's page tokens hold times, which differ between two clusters. So one cluster is its own twin.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_order_or_page_token_changes_when_the_hidden_anchors_go() {
+    let mut twin = Twin::start().await;
+    let (mut anchors, mut hidden) = (twin.cluster.anchors(0, &twin.key), Vec::new());
+    for batch in 0..10 {
+        // The long values fill a page of the count within a shard.
+        let slots = (batch..1_100).step_by(10).map(|slot| v1::Anchor {
+            properties: [("text".to_owned(), format!("{slot:4000}"))].into(),
+            ..anchor_of(slot)
+        });
+        let request = v1::BatchCreateAnchorsRequest::from(Vec::from_iter(slots));
+        for item in anchors.batch_create_anchors(request).await.unwrap().into_inner().results {
+            let Some(v1::batch_create_anchors_result::Result::Anchor(anchor)) = item.result else {
+                panic!("{item:?}");
+            };
+            hidden.extend(is_hidden(batch).then_some(anchor.id));
+        }
+    }
+    let with = pages(&twin).await;
+    let has_token =
+        |name| with.iter().any(|it| it.get(name).and(it.get("nextPageToken")).is_some());
+    assert!(has_token("groups") && has_token("anchors"));
+    assert_eq!(with.last().unwrap()["failed"], "PERMISSION_DENIED", "a count by known ids");
+    anchors.batch_delete_anchors(v1::BatchDeleteAnchorsRequest::from(hidden)).await.unwrap();
+    let left = anchors.count_anchors(v1::CountAnchorsRequest::default()).await.unwrap();
+    assert_eq!(left.into_inner().count, 550);
+    assert!(with == pages(&twin).await);
+    twin.cluster.stop_all().await;
 }

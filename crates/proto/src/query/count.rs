@@ -1,0 +1,189 @@
+//! Counts anchors in groups.
+//!
+//! Positions are added up as integers, so a mean does not depend on how the anchors are spread over shards.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anchorhold_model::{Anchor, AnchorId};
+use serde::{Deserialize, Serialize};
+
+use super::prefilter::Candidate;
+use super::summary::{FixedPosition, from_fixed};
+use crate::limits::{COUNT_GROUPS_MAX, PROPERTY_KEY_BYTES_MAX, TILE_ZOOM_MAX};
+use crate::{FieldError, v1};
+
+/// Bytes of the texts of one page's keys, at most. With them a page fits a stock client.
+const KEY_BYTES_MAX: usize = 1 << 20;
+
+/// What a count groups by.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Grouping {
+    /// Nothing.
+    Total,
+    /// The tiles of this zoom.
+    Tile(u32),
+    /// The creator.
+    Creator,
+    /// The value of the property with this key.
+    Property(String),
+}
+
+/// The groups of a range of ids, as many as fit into a page.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct GroupCounts {
+    groups: BTreeMap<GroupKey, Sums>,
+    key_bytes: usize,
+    last: Option<AnchorId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum GroupKey {
+    Total,
+    Tile { zoom: u32, x: u32, y: u32 },
+    Text(String),
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Sums {
+    count: u64,
+    x: u128,
+    y: u128,
+}
+
+impl Grouping {
+    pub(crate) fn from_wire(group_by: &str, tile_zoom: Option<u32>) -> Result<Self, FieldError> {
+        let key = group_by.strip_prefix("properties.");
+        let key = key.filter(|key| (1..=PROPERTY_KEY_BYTES_MAX).contains(&key.len()));
+        match (group_by, tile_zoom) {
+            ("", None) => Ok(Self::Total),
+            ("", Some(zoom @ 0..=TILE_ZOOM_MAX)) => Ok(Self::Tile(zoom)),
+            ("", Some(_)) => Err(FieldError::invalid(
+                "tile_zoom",
+                format_args!("must be at most {TILE_ZOOM_MAX}"),
+            )),
+            (_, Some(_)) => Err(FieldError::invalid("tile_zoom", "must be unset with `group_by`")),
+            ("creator", None) => Ok(Self::Creator),
+            (_, None) => key.map(|key| Self::Property(key.to_owned())).ok_or_else(|| {
+                FieldError::invalid("group_by", "must be `creator` or `properties.KEY`")
+            }),
+        }
+    }
+
+    /// Whether only a row tells an anchor's group.
+    pub fn needs_rows(&self) -> bool {
+        matches!(self, Self::Creator | Self::Property(_))
+    }
+
+    fn key(&self, position: FixedPosition, row: Option<&Anchor>) -> GroupKey {
+        let text = match self {
+            Self::Total => return GroupKey::Total,
+            &Self::Tile(zoom) => {
+                let tile = |fixed: u32| fixed.checked_shr(32_u32.saturating_sub(zoom)).unwrap_or(0);
+                return GroupKey::Tile { zoom, x: tile(position.x), y: tile(position.mercator_y) };
+            }
+            Self::Creator => row.map(|row| &row.creator),
+            Self::Property(key) => row.and_then(|row| row.properties.get(key)),
+        };
+        GroupKey::Text(text.cloned().unwrap_or_default())
+    }
+}
+
+impl GroupCounts {
+    /// Counts candidates in the order of their ids. `rows` has an item for each uncertain one: its row
+    /// if that passes. Returns the first anchor for whose group there is no room, and stops before it.
+    pub fn add(
+        &mut self,
+        grouping: &Grouping,
+        candidates: &[Candidate],
+        rows: &[Option<Arc<Anchor>>],
+    ) -> Option<AnchorId> {
+        let mut rows = rows.iter();
+        let counted = candidates.iter().filter_map(|Candidate { summary, is_certain }| {
+            let row = if *is_certain { None } else { Some(rows.next()?.as_deref()?) };
+            let position = row.map_or(summary.position, |row| FixedPosition::of(&row.pose));
+            Some((grouping.key(position, row), summary.id, position))
+        });
+        // Neighbors mostly share their group, which is then looked up once.
+        let mut current: Option<(GroupKey, &mut Sums)> = None;
+        for (key, id, FixedPosition { x, y, .. }) in counted {
+            let one = Sums { count: 1, x: x.into(), y: y.into() };
+            match &mut current {
+                Some((known, sums)) if *known == key => sums.add(one),
+                Some(_) | None => {
+                    if !self.groups.contains_key(&key) && !self.reserve(1, key.bytes()) {
+                        return Some(id);
+                    }
+                    let sums = self.groups.entry(key.clone()).or_default();
+                    sums.add(one);
+                    current = Some((key, sums));
+                }
+            }
+            self.last = Some(id);
+        }
+        None
+    }
+
+    /// Adds the counts of a later range. If they do not fit, it changes nothing and returns false.
+    pub fn merge(&mut self, later: Self) -> bool {
+        let new = later.groups.keys().filter(|key| !self.groups.contains_key(key));
+        let (groups, bytes) = new.fold((0, 0), |sum, key| (sum.0 + 1, sum.1 + key.bytes()));
+        if !self.reserve(groups, bytes) {
+            return false;
+        }
+        for (key, sums) in later.groups {
+            self.groups.entry(key).or_default().add(sums);
+        }
+        self.last = later.last.or(self.last);
+        true
+    }
+
+    /// The last anchor that was counted.
+    pub fn last(&self) -> Option<AnchorId> {
+        self.last
+    }
+
+    /// A response with the count and the groups.
+    pub fn into_wire(self) -> v1::CountAnchorsResponse {
+        let count = self.groups.values().map(|sums| sums.count).sum();
+        let mut groups = Vec::from_iter(self.groups.into_iter().filter_map(|(key, sums)| {
+            let (key, mean_position) = match key {
+                GroupKey::Total => return None,
+                GroupKey::Tile { zoom, x, y } => (format!("{zoom}/{x}/{y}"), Some(sums.mean())),
+                GroupKey::Text(text) => (text, None),
+            };
+            Some(v1::AnchorGroup { key, count: sums.count, mean_position })
+        }));
+        groups.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        v1::CountAnchorsResponse { count, groups, ..Default::default() }
+    }
+
+    fn reserve(&mut self, groups: usize, key_bytes: usize) -> bool {
+        let fits = self.groups.len() + groups <= COUNT_GROUPS_MAX
+            && self.key_bytes + key_bytes <= KEY_BYTES_MAX;
+        if fits {
+            self.key_bytes += key_bytes;
+        }
+        fits
+    }
+}
+
+impl GroupKey {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Total | Self::Tile { .. } => 0,
+        }
+    }
+}
+
+impl Sums {
+    fn add(&mut self, other: Self) {
+        *self = Self { count: self.count + other.count, x: self.x + other.x, y: self.y + other.y };
+    }
+
+    fn mean(self) -> v1::LatLon {
+        let mean = |sum: u128, bound| from_fixed(sum as f64 / self.count as f64, bound);
+        v1::LatLon { latitude_deg: mean(self.y, 90.0), longitude_deg: mean(self.x, 180.0) }
+    }
+}

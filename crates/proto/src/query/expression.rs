@@ -1,0 +1,157 @@
+//! `Filter.expression` as a tree, and whether it holds for an anchor. `anchor.proto` has the grammar.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use anchorhold_model::{Alias, Anchor, Timestamp};
+
+use super::decimal::Decimal;
+use super::parser::{self, ExpressionError};
+
+/// A checked expression.
+#[derive(Clone, Debug)]
+pub struct Expression(Arc<(String, Condition)>);
+
+#[derive(Debug)]
+pub(super) enum Condition {
+    And(Vec<Self>),
+    Or(Vec<Self>),
+    Not(Box<Self>),
+    IsSet(Field),
+    HasTag(String),
+    Text(TextField, Comparator, String),
+    Number(TextField, Comparator, Decimal),
+    Quality(Comparator, f32),
+    /// In nanoseconds since the Unix epoch.
+    Time(TimeField, Comparator, i128),
+}
+
+#[derive(Debug)]
+pub(super) enum Field {
+    Text(TextField),
+    Time(TimeField),
+    Quality,
+    Tags,
+}
+
+#[derive(Debug)]
+pub(super) enum TextField {
+    Property(String),
+    Alias,
+    Creator,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum TimeField {
+    Create,
+    Update,
+    Expire,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Comparator {
+    Equal,
+    NotEqual,
+    Less,
+    LessOrEqual,
+    Greater,
+    GreaterOrEqual,
+}
+
+impl Expression {
+    /// Checks a text. A blank one is an error.
+    ///
+    /// # Errors
+    /// What is wrong, and where.
+    pub fn parse(text: &str) -> Result<Self, ExpressionError> {
+        parser::parse(text).map(|condition| Self(Arc::new((text.to_owned(), condition))))
+    }
+
+    /// The text that it was parsed from.
+    pub fn text(&self) -> &str {
+        &self.0.0
+    }
+
+    /// Whether it is true of an anchor.
+    pub fn holds(&self, anchor: &Anchor) -> bool {
+        self.condition().holds(anchor)
+    }
+
+    pub(super) fn condition(&self) -> &Condition {
+        &self.0.1
+    }
+}
+
+impl PartialEq for Expression {
+    fn eq(&self, other: &Self) -> bool {
+        self.text() == other.text()
+    }
+}
+
+impl Eq for Expression {}
+
+impl Condition {
+    fn holds(&self, anchor: &Anchor) -> bool {
+        match self {
+            Self::And(parts) => parts.iter().all(|part| part.holds(anchor)),
+            Self::Or(parts) => parts.iter().any(|part| part.holds(anchor)),
+            Self::Not(part) => !part.holds(anchor),
+            Self::IsSet(Field::Text(field)) => field.of(anchor).is_some(),
+            Self::IsSet(Field::Time(field)) => field.of(anchor).is_some(),
+            Self::IsSet(Field::Quality) => anchor.quality.is_some(),
+            Self::IsSet(Field::Tags) => !anchor.tags.is_empty(),
+            Self::HasTag(tag) => anchor.tags.contains(tag),
+            Self::Text(field, comparator, text) => {
+                field.of(anchor).is_some_and(|it| comparator.accepts(it.cmp(text.as_str())))
+            }
+            Self::Number(field, comparator, number) => {
+                let value = field.of(anchor).and_then(Decimal::parse);
+                value.is_some_and(|it| comparator.accepts(it.compare(number)))
+            }
+            Self::Quality(comparator, quality) => {
+                let ordering = anchor.quality.and_then(|it| it.partial_cmp(quality));
+                ordering.is_some_and(|it| comparator.accepts(it))
+            }
+            Self::Time(field, comparator, time_ns) => {
+                field.of(anchor).is_some_and(|it| comparator.accepts_time(it, *time_ns))
+            }
+        }
+    }
+}
+
+impl TextField {
+    fn of<'a>(&self, anchor: &'a Anchor) -> Option<&'a str> {
+        match self {
+            Self::Property(key) => anchor.properties.get(key).map(String::as_str),
+            Self::Alias => anchor.alias.as_ref().map(Alias::as_str),
+            Self::Creator => Some(anchor.creator.as_str()).filter(|it| !it.is_empty()),
+        }
+    }
+}
+
+impl TimeField {
+    fn of(self, anchor: &Anchor) -> Option<Timestamp> {
+        match self {
+            Self::Create => Some(anchor.create_time),
+            Self::Update => Some(anchor.update_time),
+            Self::Expire => anchor.expire_time,
+        }
+    }
+}
+
+impl Comparator {
+    fn accepts(self, ordering: Ordering) -> bool {
+        match self {
+            Self::Equal => ordering.is_eq(),
+            Self::NotEqual => ordering.is_ne(),
+            Self::Less => ordering.is_lt(),
+            Self::LessOrEqual => ordering.is_le(),
+            Self::Greater => ordering.is_gt(),
+            Self::GreaterOrEqual => ordering.is_ge(),
+        }
+    }
+
+    pub(super) fn accepts_time(self, time: Timestamp, other_ns: i128) -> bool {
+        self.accepts((i128::from(time.0) * 1_000_000).cmp(&other_ns))
+    }
+}

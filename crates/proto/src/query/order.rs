@@ -1,0 +1,102 @@
+//! Orders candidates by time or by distance.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use anchorhold_geometry::Ecef;
+use anchorhold_model::{Anchor, AnchorId, Key, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::prefilter::Candidate;
+use super::summary::POSITION_ERROR_M;
+use crate::FieldError;
+
+/// A checked `order_by`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Order {
+    is_by_update: bool,
+    is_descending: bool,
+}
+
+/// An anchor's place in an order. Every order ascends by it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SortKey {
+    /// A time in milliseconds, or its complement in a descending order.
+    pub rank: u64,
+    /// The anchor's key, which breaks ties.
+    pub key: Key,
+}
+
+/// Candidates, of which those with the lowest ranks are taken first. Few are taken, so it sorts lazily.
+#[derive(Default)]
+pub struct RankQueue {
+    added: Vec<Reverse<(u64, AnchorId)>>,
+    heap: BinaryHeap<Reverse<(u64, AnchorId)>>,
+}
+
+impl Order {
+    /// Checks `order_by`; `None` is the order of ids.
+    ///
+    /// # Errors
+    /// [`FieldError`] on `order_by`.
+    pub fn from_wire(text: &str) -> Result<Option<Self>, FieldError> {
+        let mut words = text.split_whitespace();
+        match (words.next(), words.next(), words.next()) {
+            (None, ..) => Ok(None),
+            (
+                Some(field @ ("create_time" | "update_time")),
+                way @ (None | Some("asc" | "desc")),
+                None,
+            ) => Ok(Some(Self {
+                is_by_update: field == "update_time",
+                is_descending: way == Some("desc"),
+            })),
+            _ => {
+                let problem = "must be `create_time` or `update_time`, optionally with ` desc`";
+                Err(FieldError::invalid("order_by", problem))
+            }
+        }
+    }
+
+    /// An anchor's place.
+    pub fn key(self, anchor: &Anchor) -> SortKey {
+        SortKey { rank: self.rank(anchor.create_time, anchor.update_time), key: anchor.id.key() }
+    }
+
+    fn rank(self, create_time: Timestamp, update_time: Timestamp) -> u64 {
+        let time = if self.is_by_update { update_time } else { create_time };
+        if self.is_descending { !time.0 } else { time.0 }
+    }
+}
+
+impl RankQueue {
+    /// Adds the candidates that come after a place in an order.
+    pub fn add_by_time(&mut self, candidates: &[Candidate], order: Order, after: Option<SortKey>) {
+        for Candidate { summary, .. } in candidates {
+            let rank = order.rank(summary.create_time, summary.update_time);
+            if after < Some(SortKey { rank, key: summary.id.key() }) {
+                self.added.push(Reverse((rank, summary.id)));
+            }
+        }
+    }
+
+    /// Adds candidates. The rank is the bits of a lower bound of the distance in meters, which ascend
+    /// with it.
+    pub fn add_by_distance(&mut self, candidates: &[Candidate], center: Ecef, is_horizontal: bool) {
+        for Candidate { summary, .. } in candidates {
+            let at = summary
+                .pose()
+                .map(|it| if is_horizontal { it.projection() } else { it.position() });
+            let bound_m = at.map_or(0.0, |at| (at.distance_m(center) - POSITION_ERROR_M).max(0.0));
+            self.added.push(Reverse((bound_m.to_bits(), summary.id)));
+        }
+    }
+
+    /// Takes the first candidate, with its rank.
+    pub fn pop(&mut self) -> Option<(u64, AnchorId)> {
+        if !self.added.is_empty() {
+            self.heap.append(&mut std::mem::take(&mut self.added).into());
+        }
+        self.heap.pop().map(|first| first.0)
+    }
+}

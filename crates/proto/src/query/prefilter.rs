@@ -1,0 +1,208 @@
+//! Tests summaries against a filter and a region.
+//!
+//! Invariant: it never rejects the summary of an anchor that passes, and is certain only of one that does.
+//!
+//! Not here: who sees an anchor, and whether it has expired.
+
+use anchorhold_model::anchor::COORDINATE_M_MAX;
+use anchorhold_model::{AnchorId, KeyRange};
+
+use super::expression::{Comparator, Condition, TextField, TimeField};
+use super::summary::{BloomFilter, FixedPosition, POSITION_ERROR_M, Summary, Term, to_fixed};
+use crate::convert::{FilterSpec, RegionSpec};
+
+/// The part of a query that summaries can answer.
+pub struct Prefilter {
+    /// `None` if summaries know nothing of the filter's conditions.
+    test: Option<Test>,
+    has_conditions: bool,
+    region: Option<RegionSpec>,
+    /// The region's lowest and highest x, y and z in fixed point, as far as it has such bounds.
+    bounds: [[u32; 2]; 3],
+}
+
+/// An anchor that may pass.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate {
+    /// Its summary.
+    pub summary: Summary,
+    /// Whether it is known to pass without its row.
+    pub is_certain: bool,
+}
+
+enum Test {
+    All(Vec<Self>),
+    Any(Vec<Self>),
+    Terms(BloomFilter),
+    Created(Comparator, i128),
+    Updated(Comparator, i128),
+}
+
+/// Where a summary lies. The minimum of two is their intersection, and the maximum their union.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Side {
+    Outside,
+    Edge,
+    Inside,
+}
+
+impl Prefilter {
+    /// Prepares a query. With a region, only summaries of its space may be tested.
+    pub fn new(filter: &FilterSpec, region: Option<RegionSpec>) -> Self {
+        let terms = (filter.properties.iter().map(|(key, value)| Term::Property(key, value)))
+            .chain(filter.tags_all.iter().map(|tag| Term::Tag(tag)))
+            .chain(filter.creator.as_deref().map(Term::Creator))
+            .chain(filter.linked_to.map(Term::Link))
+            .chain(filter.feature_map_format.as_deref().map(Term::MapFormat));
+        let terms = Some(BloomFilter::of(terms)).filter(|it| *it != BloomFilter::default());
+        let tags = Vec::from_iter(filter.tags_any.iter().map(|tag| Test::term(Term::Tag(tag))));
+        let tests = [
+            terms.map(Test::Terms),
+            (!tags.is_empty()).then_some(Test::Any(tags)),
+            filter.expression.as_ref().and_then(|it| Test::of(it.condition())),
+        ];
+        let test = Test::all(tests.into_iter().flatten().collect());
+        let bounds = region.as_ref().map(bounds_of).unwrap_or_default();
+        Self { test, has_conditions: !filter.is_empty(), region, bounds }
+    }
+
+    /// Whether a summary can fail the filter.
+    pub fn is_selective(&self) -> bool {
+        self.test.is_some()
+    }
+
+    /// False only if the anchor fails the filter.
+    pub fn may_pass(&self, summary: &Summary) -> bool {
+        self.test.as_ref().is_none_or(|test| test.may_pass(summary))
+    }
+
+    /// Appends the candidates among the summaries that lie in a range.
+    pub fn select(&self, summaries: &[Summary], range: &KeyRange, found: &mut Vec<Candidate>) {
+        for summary in summaries.iter().filter(|it| self.may_pass(it) && range.contains_id(it.id)) {
+            let side = self.region.as_ref().map_or(Side::Inside, |it| self.side(it, summary));
+            if side != Side::Outside {
+                let is_certain = side == Side::Inside && !self.has_conditions;
+                found.push(Candidate { summary: *summary, is_certain });
+            }
+        }
+    }
+
+    fn side(&self, region: &RegionSpec, summary: &Summary) -> Side {
+        let FixedPosition { x, y, z, .. } = summary.position;
+        let [[west, east], y_bounds, z_bounds] = self.bounds;
+        let within = |radius_m: f64, reach_m: f64| match summary
+            .pose()
+            .and_then(|pose| region.distance_m(&pose))
+        {
+            Some(distance_m) if distance_m + POSITION_ERROR_M < radius_m => Side::Inside,
+            Some(distance_m) if reach_m < distance_m - POSITION_ERROR_M => Side::Outside,
+            Some(_) | None => Side::Edge,
+        };
+        let along_x = match region {
+            RegionSpec::Sphere { radius, .. } => return within(radius.get(), radius.get()),
+            RegionSpec::Cylinder { extent, .. } => {
+                return within(extent.radius_m, extent.reach_m()).min(between(z, z_bounds));
+            }
+            RegionSpec::GeoRectangle { is_full_circle: true, .. } => Side::Inside,
+            // A pole has every longitude.
+            RegionSpec::GeoRectangle { .. } if y == 0 || y == u32::MAX => Side::Edge,
+            RegionSpec::GeoRectangle { south_west, north_east, .. }
+                if north_east.longitude_deg() < south_west.longitude_deg() =>
+            {
+                between(x, [west, u32::MAX]).max(between(x, [0, east]))
+            }
+            RegionSpec::GeoRectangle { .. } | RegionSpec::LocalBox { .. } => {
+                between(x, [west, east])
+            }
+        };
+        along_x.min(between(y, y_bounds)).min(between(z, z_bounds))
+    }
+}
+
+impl Candidate {
+    /// The ids of those that only their rows can decide.
+    pub fn uncertain_ids(candidates: &[Self]) -> Vec<AnchorId> {
+        candidates.iter().filter(|it| !it.is_certain).map(|it| it.summary.id).collect()
+    }
+
+    /// Merges runs of candidates into the order of ids, and keeps those of a range.
+    pub fn merge_within(candidates: &mut Vec<Self>, range: &KeyRange) {
+        candidates.retain(|it| range.contains_id(it.summary.id));
+        candidates.sort_by_key(|it| it.summary.id);
+    }
+}
+
+fn bounds_of(region: &RegionSpec) -> [[u32; 2]; 3] {
+    let meters = |bounds: [f64; 2]| bounds.map(|it| to_fixed(it, COORDINATE_M_MAX));
+    let unbounded = [0, u32::MAX];
+    match *region {
+        RegionSpec::GeoRectangle { south_west, north_east, height_m_min, height_m_max, .. } => [
+            [south_west, north_east].map(|it| to_fixed(it.longitude_deg(), 180.0)),
+            [south_west, north_east].map(|it| to_fixed(it.latitude_deg(), 90.0)),
+            meters([height_m_min, height_m_max]),
+        ],
+        RegionSpec::LocalBox { min, max, .. } => {
+            [0, 1, 2].map(|axis| meters([min.xyz_m()[axis], max.xyz_m()[axis]]))
+        }
+        RegionSpec::Cylinder { extent, .. } => {
+            [unbounded, unbounded, meters([extent.height_m_min, extent.height_m_max])]
+        }
+        RegionSpec::Sphere { .. } => [unbounded; 3],
+    }
+}
+
+/// Rounding keeps the order of values, so only one that equals a bound is in doubt.
+fn between(value: u32, [low, high]: [u32; 2]) -> Side {
+    if value < low || high < value {
+        Side::Outside
+    } else if value == low || value == high {
+        Side::Edge
+    } else {
+        Side::Inside
+    }
+}
+
+impl Test {
+    /// What follows from a condition for a summary; `None` if nothing does.
+    fn of(condition: &Condition) -> Option<Self> {
+        match condition {
+            Condition::And(parts) => Self::all(parts.iter().filter_map(Self::of).collect()),
+            Condition::Or(parts) => {
+                parts.iter().map(Self::of).collect::<Option<_>>().map(Self::Any)
+            }
+            Condition::HasTag(tag) => Some(Self::term(Term::Tag(tag))),
+            Condition::Text(field, Comparator::Equal, text) => Some(Self::term(match field {
+                TextField::Property(key) => Term::Property(key, text),
+                TextField::Alias => Term::Alias(text),
+                TextField::Creator => Term::Creator(text),
+            })),
+            Condition::Time(TimeField::Create, by, time_ns) => Some(Self::Created(*by, *time_ns)),
+            Condition::Time(TimeField::Update, by, time_ns) => Some(Self::Updated(*by, *time_ns)),
+            // A Bloom filter cannot prove that a term is there, and a number has many spellings.
+            Condition::Not(_)
+            | Condition::IsSet(_)
+            | Condition::Text(..)
+            | Condition::Number(..)
+            | Condition::Quality(..)
+            | Condition::Time(TimeField::Expire, ..) => None,
+        }
+    }
+
+    fn term(term: Term<'_>) -> Self {
+        Self::Terms(BloomFilter::of([term]))
+    }
+
+    fn all(mut tests: Vec<Self>) -> Option<Self> {
+        if tests.len() <= 1 { tests.pop() } else { Some(Self::All(tests)) }
+    }
+
+    fn may_pass(&self, summary: &Summary) -> bool {
+        match self {
+            Self::All(tests) => tests.iter().all(|test| test.may_pass(summary)),
+            Self::Any(tests) => tests.iter().any(|test| test.may_pass(summary)),
+            Self::Terms(terms) => summary.terms.may_include(terms),
+            Self::Created(by, time_ns) => by.accepts_time(summary.create_time, *time_ns),
+            Self::Updated(by, time_ns) => by.accepts_time(summary.update_time, *time_ns),
+        }
+    }
+}

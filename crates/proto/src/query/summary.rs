@@ -1,0 +1,165 @@
+//! What a node keeps of each anchor in memory, so that most queries read few rows.
+
+use std::cmp::Ordering;
+use std::f64::consts::PI;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use anchorhold_geometry::{GeoPoint, Orientation};
+use anchorhold_model::anchor::COORDINATE_M_MAX;
+use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space, Timestamp};
+
+/// A summary's position is nearer than this to its anchor's, in meters.
+pub const POSITION_ERROR_M: f64 = 0.02;
+/// How many values a fixed-point coordinate has.
+const STEPS: f64 = 4_294_967_296.0;
+
+/// An anchor in 80 bytes. Summaries are equal and ordered by their ids alone.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary {
+    /// The anchor's id.
+    pub id: AnchorId,
+    pub(super) create_time: Timestamp,
+    pub(super) update_time: Timestamp,
+    pub(super) position: FixedPosition,
+    pub(super) terms: BloomFilter,
+}
+
+/// Longitude, latitude and height, or x, y and z in a local space, each by [`to_fixed`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FixedPosition {
+    pub(super) x: u32,
+    pub(super) y: u32,
+    pub(super) z: u32,
+    /// Web Mercator's y, from the north. Its x is the longitude.
+    pub(super) mercator_y: u32,
+}
+
+/// A value that a filter can ask for by equality.
+#[derive(Hash)]
+pub(super) enum Term<'a> {
+    Property(&'a str, &'a str),
+    Tag(&'a str),
+    Creator(&'a str),
+    Alias(&'a str),
+    Link(AnchorId),
+    MapFormat(&'a str),
+}
+
+/// 256 bits, of which each term sets eight. It never leaves its process, so the hash may change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct BloomFilter([u64; 4]);
+
+impl Summary {
+    /// Summarizes an anchor.
+    pub fn of(anchor: &Anchor) -> Self {
+        let Anchor { id, create_time, update_time, .. } = *anchor;
+        let terms = (anchor.properties.iter().map(|(key, value)| Term::Property(key, value)))
+            .chain(anchor.tags.iter().map(|tag| Term::Tag(tag)))
+            .chain([Term::Creator(&anchor.creator)])
+            .chain(anchor.alias.iter().map(|alias| Term::Alias(alias.as_str())))
+            .chain(anchor.links.iter().map(|link| Term::Link(link.target)))
+            .chain(anchor.feature_map.iter().map(|map| Term::MapFormat(&map.format)));
+        let (position, terms) = (FixedPosition::of(&anchor.pose), BloomFilter::of(terms));
+        Self { id, create_time, update_time, position, terms }
+    }
+
+    /// A value that equals the summary of this id, to find that in a set.
+    pub fn key(id: AnchorId) -> Self {
+        let (create_time, update_time, position, terms) = Default::default();
+        Self { id, create_time, update_time, position, terms }
+    }
+
+    /// The anchor's position within [`POSITION_ERROR_M`]. `None` if rounding has made it invalid.
+    pub(super) fn pose(&self) -> Option<Pose> {
+        let FixedPosition { x, y, z, .. } = self.position;
+        let meters = |fixed: u32| from_fixed(fixed.into(), COORDINATE_M_MAX);
+        let orientation = Orientation::IDENTITY;
+        Some(match self.id.space()? {
+            Space::Earth => {
+                let (latitude, longitude) =
+                    (from_fixed(y.into(), 90.0), from_fixed(x.into(), 180.0));
+                Pose::Geo {
+                    point: GeoPoint::new(latitude, longitude, meters(z)).ok()?,
+                    orientation,
+                }
+            }
+            Space::Local(space) => Pose::Local {
+                space,
+                position: LocalPosition::new([x, y, z].map(meters))?,
+                orientation,
+            },
+        })
+    }
+}
+
+impl FixedPosition {
+    pub(super) fn of(pose: &Pose) -> Self {
+        match pose {
+            Pose::Geo { point, .. } => Self {
+                x: to_fixed(point.longitude_deg(), 180.0),
+                y: to_fixed(point.latitude_deg(), 90.0),
+                z: to_fixed(point.height_m(), COORDINATE_M_MAX),
+                mercator_y: to_fixed(-point.latitude_deg().to_radians().tan().asinh(), PI),
+            },
+            Pose::Local { position, .. } => {
+                let [x, y, z] = position.xyz_m().map(|it| to_fixed(it, COORDINATE_M_MAX));
+                Self { x, y, z, mercator_y: 0 }
+            }
+        }
+    }
+}
+
+/// Maps `[-bound, bound]` onto all of `u32`. A larger value never gives a smaller result.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "it is meant to round down and to saturate"
+)]
+pub(super) fn to_fixed(value: f64, bound: f64) -> u32 {
+    ((value + bound) / (2.0 * bound) * STEPS) as u32
+}
+
+/// The middle of the values that [`to_fixed`] maps to `fixed`.
+pub(super) fn from_fixed(fixed: f64, bound: f64) -> f64 {
+    (fixed + 0.5) / STEPS * (2.0 * bound) - bound
+}
+
+impl BloomFilter {
+    pub(super) fn of<'a>(terms: impl IntoIterator<Item = Term<'a>>) -> Self {
+        let mut words = [0; 4];
+        for term in terms {
+            let mut hasher = DefaultHasher::new();
+            term.hash(&mut hasher);
+            // One bit in each half of a word, so that a term's bits are distinct.
+            for (half, byte) in hasher.finish().to_le_bytes().into_iter().enumerate() {
+                words[half / 2] |= 1 << (half % 2 * 32 + usize::from(byte % 32));
+            }
+        }
+        Self(words)
+    }
+
+    /// False only if it lacks one of the other's terms.
+    pub(super) fn may_include(&self, other: &Self) -> bool {
+        (0..4).fold(0, |missing, at| missing | (other.0[at] & !self.0[at])) == 0
+    }
+}
+
+impl Ord for Summary {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.id.cmp(&other.id)
+    }
+}
+
+impl PartialOrd for Summary {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Summary {
+    fn eq(&self, other: &Self) -> bool {
+        self.id == other.id
+    }
+}
+
+impl Eq for Summary {}

@@ -1,0 +1,79 @@
+//! Records how each `Localize` ended: in the metrics, and in the resolve log if the node has one.
+
+use anchorhold_proto::{Failure, v1};
+use metrics::counter;
+use serde_json::{Value, json};
+
+use crate::api::middleware::Call;
+use crate::telemetry::name;
+
+/// Misses in one line, at most.
+const MISSES_MAX: usize = 5;
+
+pub(super) fn record(call: &Call, outcome: Result<&v1::LocalizeResponse, &Failure>) {
+    if let Ok(response) = outcome {
+        let result = if response.anchors.is_empty() { "not_found" } else { "found" };
+        counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(1);
+        if let Some(reason) = why_failed(response) {
+            counter!(name::LOCALIZATION_MISSES_TOTAL, "reason" => reason).increment(1);
+        }
+    }
+    if let Some(log) = &call.resolve_log {
+        log.resolve(&line(call, outcome));
+    }
+}
+
+/// Why a response has no trusted pose: the nearest miss's reason, unless it has an untrusted one.
+fn why_failed(response: &v1::LocalizeResponse) -> Option<&'static str> {
+    if response.anchors.is_empty() {
+        return Some(response.misses.first().map_or("UNSPECIFIED", reason_of));
+    }
+    response.anchors.iter().all(|found| !found.trusted).then_some("UNTRUSTED")
+}
+
+fn reason_of(miss: &v1::LocalizeMiss) -> &'static str {
+    miss.reason().as_str_name().trim_start_matches("MISS_REASON_")
+}
+
+fn line(call: &Call, outcome: Result<&v1::LocalizeResponse, &Failure>) -> Value {
+    let (result, anchors, misses) = match outcome {
+        Ok(it) => (why_failed(it).unwrap_or("FOUND"), &it.anchors[..], &it.misses[..]),
+        Err(failure) => (failure.reason.as_str(), &[][..], &[][..]),
+    };
+    let ids = |is_trusted: bool| {
+        let results = anchors.iter().filter(|found| found.trusted == is_trusted);
+        Vec::from_iter(results.filter_map(|found| Some(&found.anchor.as_ref()?.id)))
+    };
+    let miss = |it: &v1::LocalizeMiss| json!({"id": it.anchor_id, "reason": reason_of(it), "inliers": it.inliers});
+    json!({
+        "account": call.account().ok().map(|account| account.0),
+        "subject": call.caller.subject_key().map(|(_, subject)| subject.to_string()),
+        "result": result,
+        "found": ids(true),
+        "untrusted": ids(false),
+        "misses": Vec::from_iter(misses.iter().take(MISSES_MAX).map(miss)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_named_by_an_untrusted_pose_or_else_by_the_nearest_miss() {
+        let why = |trusted: &[bool]| {
+            let found = |&trusted| v1::LocalizedAnchor { trusted, ..Default::default() };
+            let misses = [v1::MissReason::Ambiguous, v1::MissReason::TooFewMatches]
+                .map(|reason| v1::LocalizeMiss { reason: reason.into(), ..Default::default() });
+            let anchors = trusted.iter().map(found).collect();
+            why_failed(&v1::LocalizeResponse {
+                anchors,
+                misses: misses.into(),
+                ..Default::default()
+            })
+        };
+        assert_eq!(why(&[]), Some("AMBIGUOUS"));
+        assert_eq!(why(&[false]), Some("UNTRUSTED"));
+        assert_eq!(why(&[false, true]), None);
+    }
+}

@@ -1,0 +1,112 @@
+//! The summaries of one shard's anchors that have not expired, in the order of ids.
+//!
+//! Invariant: a token tests no summary of an anchor that is hidden from it, so neither its answers nor
+//! their time depend on what such an anchor holds. It scans the public summaries, and looks up the
+//! restricted ones that its own lists name.
+
+use anchorhold_model::{AnchorId, KeyRange};
+use anchorhold_proto::convert::FilterSpec;
+use anchorhold_proto::query::{Candidate, Prefilter, Summary};
+
+use super::lists::{IdPostings, Lists};
+use super::readers::Selection;
+use super::sorted_set::SortedSet;
+
+/// Summaries of each set or list that one batch tests, about.
+pub(crate) const BATCH_SUMMARIES: usize = 1_024;
+
+#[derive(Clone, Default)]
+pub(super) struct Summaries {
+    public: SortedSet<Summary>,
+    restricted: SortedSet<Summary>,
+}
+
+/// The summaries that one viewer may scan, at one moment. It holds no lock.
+pub(crate) struct SummaryView {
+    summaries: Summaries,
+    /// All lists, and those of a token. `None` for an API key.
+    lists: Option<(IdPostings, Vec<u64>)>,
+}
+
+impl Summaries {
+    pub(super) fn insert(&mut self, summary: &Summary, is_public: bool) {
+        let Self { public, restricted } = self;
+        let (set, other) = if is_public { (public, restricted) } else { (restricted, public) };
+        set.insert(summary);
+        if other.get(summary).is_some() {
+            other.remove(summary);
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: AnchorId) {
+        self.public.remove(&Summary::key(id));
+        self.restricted.remove(&Summary::key(id));
+    }
+
+    pub(super) fn view(&self, lists: &Lists, filter: &FilterSpec) -> SummaryView {
+        let is_token = filter.viewer.is_some();
+        let lists = is_token.then(|| (lists.snapshot_by_id(), Selection::of(filter).lists));
+        SummaryView { summaries: self.clone(), lists }
+    }
+}
+
+impl SummaryView {
+    /// The summary of an anchor that the viewer's part of the index has named.
+    pub(crate) fn get(&self, id: AnchorId) -> Option<&Summary> {
+        let key = Summary::key(id);
+        self.summaries.public.get(&key).or_else(|| self.summaries.restricted.get(&key))
+    }
+
+    /// The candidates at the start of a range, in the order of ids. Shortens the range to the part
+    /// that was tested.
+    pub(crate) fn batch(&self, range: &mut KeyRange, prefilter: &Prefilter) -> Vec<Candidate> {
+        let mut found = Vec::new();
+        select(&self.summaries.public, range, prefilter, &mut found);
+        let (public, public_end) = (found.len(), range.end);
+        if let Some((postings, lists)) = &self.lists {
+            let mut ids = Vec::new();
+            for list in lists {
+                let listed = postings.ids(*list, *range, BATCH_SUMMARIES + 1);
+                range.end = listed.get(BATCH_SUMMARIES).map(|id| id.key()).or(range.end);
+                ids.extend(listed);
+            }
+            ids.retain(|id| range.contains_id(*id));
+            ids.sort_unstable();
+            ids.dedup();
+            let listed =
+                ids.iter().filter_map(|id| self.summaries.restricted.get(&Summary::key(*id)));
+            prefilter.select(&Vec::from_iter(listed.copied()), range, &mut found);
+            // A list is named by a hash, so only the row proves that the token sees the anchor.
+            found[public..].iter_mut().for_each(|it| it.is_certain = false);
+        } else {
+            select(&self.summaries.restricted, range, prefilter, &mut found);
+        }
+        if (public, public_end) != (found.len(), range.end) {
+            Candidate::merge_within(&mut found, range);
+        }
+        found
+    }
+}
+
+/// [`SummaryView::batch`] for one set.
+fn select(
+    set: &SortedSet<Summary>,
+    range: &mut KeyRange,
+    prefilter: &Prefilter,
+    found: &mut Vec<Candidate>,
+) {
+    let (start, mut tested) = (range.start, 0);
+    set.scan_slices(&|it| it.id.key() < start, &mut |summaries| {
+        let first = summaries[0].id.key();
+        if !range.contains(first) {
+            return false;
+        }
+        if BATCH_SUMMARIES <= tested {
+            range.end = Some(first);
+            return false;
+        }
+        tested += summaries.len();
+        prefilter.select(summaries, range, found);
+        true
+    });
+}

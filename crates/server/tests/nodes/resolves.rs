@@ -1,0 +1,67 @@
+//! Resolves beside scans, and the resolve log.
+
+use anchorhold_proto::v1;
+use anchorhold_proto::v1::localize_request::Prior;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, eventually, hold_all_scans};
+use crate::credentials::terms;
+use crate::localize::{Account, found, map_of, named, recipe, request};
+
+fn around(latitude_deg: f64) -> Prior {
+    Prior::Position(v1::PositionPrior::on_earth(latitude_deg, 8.5, 20.0))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resolve_is_served_while_scans_hold_all_their_permits() {
+    let mut account = Account::start(1, 1, 32).await;
+    let scene = recipe().scene(1).unwrap();
+    let id = account.create(47.0, Some(map_of(&scene))).await;
+    let ids = vec!["radio:ble:7".to_owned()];
+    let tagged = v1::Anchor { id: id.clone(), tags: ids.clone(), ..Default::default() };
+    let update = v1::UpdateAnchorRequest::from(tagged);
+    account.cluster.anchors(0, &account.key).update_anchor(update).await.unwrap();
+    let held = hold_all_scans(account.cluster.nodes[0].as_ref().unwrap().core()).await;
+    for prior in [around(47.0), Prior::Radio(v1::RadioIds { ids })] {
+        let mut request = v1::LocalizeRequest { include_linked: true, ..request(&scene, prior) };
+        let pose = anchorhold_proto::convert::transform_to_wire(&scene.anchor_from_camera);
+        request.observation.as_mut().unwrap().tracking_from_camera = Some(pose);
+        let response = account.localize(0, request).await.unwrap();
+        assert_eq!((found(&response), response.linked_truncated), (vec![id.as_str()], false));
+    }
+    drop(held);
+    account.cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_resolve_log_says_who_found_what_and_why_not() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_owned();
+    let cluster = Cluster::start_with(1, move |it| it.resolve_log = Some(path.clone())).await;
+    let key = cluster.account("one", 1).await;
+    let key = cluster.token(&key, terms("ann", v1::AccessRole::Owner)).await.unwrap();
+    let (mut account, scene) = (Account { cluster, key }, recipe().scene(1).unwrap());
+    let id = account.create(47.0, Some(map_of(&scene))).await;
+    let mut bare = Vec::new();
+    for _ in 0..6 {
+        bare.push(account.create(1.0, None).await);
+    }
+    for prior in [around(47.0), around(48.0), named(&Vec::from_iter(&bare))] {
+        account.localize(0, request(&scene, prior)).await.unwrap();
+    }
+    account.localize(0, v1::LocalizeRequest::default()).await.unwrap_err();
+    let lines = eventually("all lines are written", || async {
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let lines: Vec<Value> = text.lines().flat_map(serde_json::from_str).collect();
+        (lines.len() == 4).then_some(lines)
+    })
+    .await;
+    let results = Vec::from_iter(lines.iter().map(|it| it["result"].as_str().unwrap()));
+    assert_eq!(results, ["FOUND", "NO_CANDIDATES", "NO_LANDMARK_MAP", "FIELD_INVALID"]);
+    assert!(lines.iter().all(|it| it["subject"] == "ann" && it["account"] == 1));
+    assert_eq!(
+        (&lines[0]["found"], lines[2]["misses"].as_array().unwrap().len()),
+        (&json!([id]), 5)
+    );
+    account.cluster.stop_all().await;
+}

@@ -1,0 +1,108 @@
+//! `--where`, orders and groups, and copying a site to another account.
+
+use anchorhold_client::{Client, ClientConfig, v1};
+use serde_json::json;
+
+use super::*;
+
+const NOTES: &str = "lat,lon,site,priority\n1,2,A,1\n1,4,A,10\n50,8,B,4\n50,8,B,high\n";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expression_selects_what_is_counted_exported_removed_and_restored() {
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let account = cluster.account(2).await.unwrap();
+    let shell = Shell::new(&cluster, &account);
+    let run = |line: &str| shell.json(&Vec::from_iter(line.split(' ')));
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    std::fs::write(path("notes.csv"), NOTES).unwrap();
+    run(&format!("import {}", path("notes.csv")));
+    run(&format!("backup create {} --account {}", path("backup"), account.name));
+    let urgent = "--where=properties.priority>3";
+    assert_eq!(run(&format!("anchor count {urgent}")), json!({"anchors": 2}));
+    let groups = json!([{"key": "A", "anchors": 2}, {"key": "B", "anchors": 2}]);
+    assert_eq!(run("anchor count --group-by properties.site")["groups"], groups);
+    let tile = &run("anchor count --tile-zoom 3")["groups"][1];
+    assert!(tile["key"] == "3/4/3" && (tile["longitude"].as_f64().unwrap() - 3.0).abs() < 1e-6);
+
+    let newest = run("anchor create --lat 3 --lon 3 --property priority=2");
+    let first = shell.json(&["anchor", "list", "--order-by=create_time desc", "--limit=1"]);
+    assert_eq!(first[0], newest);
+    let export =
+        format!("export {} --changed-since {}", path("new.csv"), text(&newest["update_time"]));
+    assert_eq!(run(&export)["anchors"], 1);
+    assert_eq!(run(&format!("{export} {urgent}"))["anchors"], 0);
+    assert_eq!(
+        run(&format!("{export} --where=((((((((properties.priority:*))))))))"))["anchors"],
+        1
+    );
+
+    for (expression, words) in
+        [("", "position 1"), (" ", "position 2"), ("tags:* or tags:*", "position 8")]
+    {
+        shell.fails(
+            &["anchor", "rm", "--yes", "--property=site=A", "--where", expression],
+            USAGE,
+            words,
+        );
+    }
+    shell.fails(&["anchor", "rm", "--yes", urgent, "--where=NOT tags:*"], USAGE, "multiple times");
+    shell.fails(
+        &["anchor", "rm", "--yes", "--property=site=A", "--property=site=B"],
+        USAGE,
+        "two values",
+    );
+    shell.fails(&["anchor", "count", "--property=priority>=3"], 0, "use --where");
+    assert_eq!(list(&run(&format!("anchor rm {urgent} --dry-run"))["first_anchors"]).len(), 2);
+    assert_eq!(run(&format!("anchor rm {urgent} --yes"))["anchors_removed"], 2);
+    assert_eq!(run("anchor count")["anchors"], 3);
+    let restore =
+        format!("backup restore {} --account {} --missing-only", path("backup"), account.name);
+    run(&format!("{restore} --where=properties.site='B'"));
+    assert_eq!(run(&format!("anchor count {urgent} --property site=B"))["anchors"], 1);
+    assert_eq!(run("anchor count")["anchors"], 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_site_is_copied_to_another_account_with_its_links() {
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let (from, to) = (cluster.account(1).await.unwrap(), cluster.account(1).await.unwrap());
+    let (staging, production) = (Shell::new(&cluster, &from), Shell::new(&cluster, &to));
+    let room = staging.json(&["anchor", "create", "--lat=1", "--lon=2", "--tag=room"]);
+    staging.json(&["anchor", "create", "--lat=50", "--lon=8"]);
+    let (endpoints, api_key) = (cluster.endpoints(), from.key.clone());
+    let client = Client::connect(ClientConfig { endpoints, api_key, ..Default::default() }).await;
+    let links = vec![v1::Link { anchor_id: text(&room["id"]).to_owned(), ..Default::default() }];
+    let pose = Some(v1::Pose::on_earth(1.0, 2.0, 0.0));
+    client.unwrap().create_anchor(v1::Anchor { pose, links, ..Default::default() }).await.unwrap();
+
+    let file = directory.path().join("site.ndjson").display().to_string();
+    assert_eq!(staging.json(&["export", &file, "--within=0,1,2,3"])["anchors"], 2);
+    production.fails(&["import", &file, "--keep-ids"], USAGE, "--renumber");
+    production.json(&["import", &file, "--keep-ids", "--renumber"]);
+    let copy = &production.json(&["anchor", "list", "--tag=room"])[0]["id"];
+    assert_eq!(text(copy)[8..], text(&room["id"])[8..]);
+    assert_eq!(production.json(&["anchor", "count", "--linked-to", text(copy)])["anchors"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn before_finalization_no_expression_is_sent_and_counts_and_exports_go_on() {
+    let mut cluster = TestCluster::start("").await.unwrap();
+    let account = cluster.account(1).await.unwrap();
+    for node in 0..3 {
+        cluster.kill(node).unwrap();
+        let stamp = cluster.nodes()[node].data_dir.join("format");
+        std::fs::write(stamp, r#"{"data_format":7,"written_by":"0.6.0"}"#).unwrap();
+    }
+    (0..3).for_each(|node| cluster.restart(node).unwrap());
+    cluster.wait_ready(&[0, 1, 2]).await.unwrap();
+    cluster.wait_healthy().await;
+    let shell = Shell::new(&cluster, &account);
+    let anchor = shell.json(&["anchor", "create", "--lat=1", "--lon=2"]);
+    // These are the client's words: a node of 0.6.0 would not refuse.
+    let words = "needs a release after 0.6.0";
+    shell.fails(&["anchor", "rm", "--where=tags:*", "--yes"], CONFLICT, words);
+    shell.fails(&["anchor", "list", "--order-by=create_time"], CONFLICT, words);
+    assert_eq!(shell.json(&["anchor", "count"])["anchors"], 1);
+    assert_eq!(shell.json(&["export", "--changed-since=1h"])["id"], anchor["id"]);
+    assert_eq!(shell.json(&["anchor", "rm", "--all", "--yes"])["anchors_removed"], 1);
+}
