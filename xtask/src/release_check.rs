@@ -60,10 +60,11 @@ const BUILDS: [(&str, &[&str]); 3] = [
 
 /// The commands of the part `figures`. `BINARY` is the release build, and a word that starts with
 /// `$` begins with one of [`INPUTS`].
-const FIGURES: [&str; 32] = [
+const FIGURES: [&str; 33] = [
     "benches/write_peers.py --binary BINARY --seconds 2",
     "benches/locate_peers.py --binary BINARY",
     "benches/locate_peers.py --binary BINARY --layout mixed --rounds 0",
+    "benches/queries.py --binary BINARY",
     "benches/scale.py --binary BINARY --only import",
     "benches/scale.py --binary BINARY --only search",
     "benches/scale.py --binary BINARY --only hidden",
