@@ -75,6 +75,16 @@ class Cases(unittest.TestCase):
         ids = sorted(anchor.id for anchor in created)
         self.each(lambda driver: self.assertEqual(driver("list", space=space, pageSize=3), ids))
 
+    def test_an_expression_is_listed_in_order_and_counted(self):
+        space = next(SPACES)
+        _, *above = (
+            self.client.create_anchor(ah.LocalPose(space, 0, 0), properties={"n": n})
+            for n in ("8", "9", "10", "9")
+        )
+        above.sort(key=lambda it: (-it.create_time.timestamp(), it.id))
+        expected = {"ids": [it.id for it in above], "count": 3, "groups": {"10": 1, "9": 2}}
+        self.each(lambda driver: self.assertEqual(driver("query", space=space), expected))
+
     def test_an_expired_token_is_replaced(self):
         expired = self.client.create_token("phone", role="contributor", lifetime=1).secret
         with demo().client(token=expired) as device, self.assertRaises(ah.Unauthenticated):

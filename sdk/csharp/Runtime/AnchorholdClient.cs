@@ -66,7 +66,7 @@ namespace Anchorhold
         public Task DeleteAnchorAsync(string id, string? etag = null, string? requestId = null, CancellationToken cancel = default) =>
             CallAsync(Methods.DeleteAnchor, new DeleteAnchorRequest { Id = id, Etag = etag ?? "", RequestId = requestId ?? "" }, cancel);
 
-        /// <summary>Yields the matching anchors in id order, and fetches pages as they are needed.</summary>
+        /// <summary>Yields the matching anchors in id order or by OrderBy, and fetches pages as they are needed.</summary>
         public async IAsyncEnumerable<Anchor> ListAnchorsAsync(
             ListAnchorsRequest? request = null, [EnumeratorCancellation] CancellationToken cancel = default)
         {
@@ -79,6 +79,34 @@ namespace Anchorhold
                 next.PageToken = page.NextPageToken;
             }
             while (next.PageToken.Length > 0);
+        }
+
+        /// <summary>Counts the matching anchors through all pages. The result has the Count, and the Groups in the order of their keys.</summary>
+        public async Task<CountAnchorsResponse> CountAnchorsAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default)
+        {
+            var (next, count) = (Json.Copy(request ?? new CountAnchorsRequest()), 0UL);
+            var groups = new SortedDictionary<string, AnchorGroup>(StringComparer.Ordinal);
+            do
+            {
+                var page = await CallAsync(Methods.CountAnchors, next, cancel).ConfigureAwait(false);
+                foreach (var group in page.Groups)
+                {
+                    if (groups.TryGetValue(group.Key, out var sum)) Add(sum, group);
+                    else groups.Add(group.Key, group);
+                }
+                (count, next.PageToken) = (count + page.Count, page.NextPageToken);
+            }
+            while (next.PageToken.Length > 0);
+            return new CountAnchorsResponse { Count = count, Groups = groups.Values.ToList() };
+
+            static void Add(AnchorGroup sum, AnchorGroup part)
+            {
+                sum.Count += part.Count;
+                if (sum.MeanPosition is not { } mean || part.MeanPosition is not { } other) return;
+                var weight = (double)part.Count / sum.Count;
+                mean.LatitudeDeg += weight * (other.LatitudeDeg - mean.LatitudeDeg);
+                mean.LongitudeDeg += weight * (other.LongitudeDeg - mean.LongitudeDeg);
+            }
         }
 
         /// <summary>Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers.</summary>

@@ -38,6 +38,16 @@ var tests = new Dictionary<string, Func<Task>>
             Equal(script.Select(_ => error.RequestId), node.Requests.Select(it => it.Body["requestId"]));
         }
     },
+    ["the pages of a count are added up"] = async () =>
+    {
+        var node = new Node(
+            Reply("{'count': '3', 'groups': [{'key': '0/0/0', 'count': '3', 'meanPosition': {'longitudeDeg': 8}}], 'nextPageToken': 'next'}"),
+            Reply("{'count': '1', 'groups': [{'key': '0/0/0', 'count': '1', 'meanPosition': {'latitudeDeg': 4}}]}"));
+        var counts = await node.Client().CountAnchorsAsync(new() { TileZoom = 0 });
+        var (tile, sent) = (counts.Groups.Single(), node.Requests[1].Body);
+        Equal((4UL, 4UL, 1.0, 6.0), (counts.Count, tile.Count, tile.MeanPosition!.LatitudeDeg, tile.MeanPosition.LongitudeDeg));
+        Equal(("0", "next"), ((string?)sent["tileZoom"], (string?)sent["pageToken"]));
+    },
     ["a write is not sent again after the device has slept"] = async () =>
     {
         var now = DateTimeOffset.UtcNow;

@@ -74,6 +74,11 @@ async Task<object> Run(Request it)
             var ids = new List<string>();
             await foreach (var one in client.ListAnchorsAsync(new() { Space = space, PageSize = it.PageSize, Filter = new() { LinkedTo = it.LinkedTo ?? "" } })) ids.Add(one.Id);
             return ids;
+        case "query":
+            var (above, newest) = (new Filter { Expression = "properties.n > 8" }, new List<string>());
+            await foreach (var one in client.ListAnchorsAsync(new() { Space = space, Filter = above, OrderBy = "create_time desc", PageSize = 2 })) newest.Add(one.Id);
+            var counts = await client.CountAnchorsAsync(new() { Space = space, Filter = above, GroupBy = "properties.n" });
+            return new { ids = newest, count = counts.Count, groups = counts.Groups.ToDictionary(one => one.Key, one => one.Count) };
         case "watch":
             watches.Push(client.WatchAsync(new() { Space = space }).GetAsyncEnumerator());
             return await watches.Peek().MoveNextAsync();

@@ -71,6 +71,12 @@ const commands = {
     for await (const { id } of client.listAnchors({ space: { local: space }, pageSize, filter: { linkedTo } })) ids.push(id);
     return ids;
   },
+  async query({ space }) {
+    const [request, ids] = [{ space: { local: space }, filter: { expression: "properties.n > 8" } }, []];
+    for await (const { id } of client.listAnchors({ ...request, orderBy: "create_time desc", pageSize: 2 })) ids.push(id);
+    const { count, groups } = await client.countAnchors({ ...request, groupBy: "properties.n" });
+    return { ids, count, groups: Object.fromEntries([...groups].map(([key, group]) => [key, group.count])) };
+  },
   async watch({ space }) {
     watch = client.watch({ space: { local: space } });
     events = (await watch.next()).value.events;

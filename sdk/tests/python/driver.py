@@ -118,6 +118,12 @@ async def run(it):
             linked = ah.Filter(linked_to=it.linkedTo)
             listed = client.list_anchors(space=it.space, page_size=it.pageSize, filter=linked)
             return [one.id async for one in listed] if IS_ASYNC else [one.id for one in listed]
+        case "query":
+            above = {"space": it.space, "filter": ah.Filter(expression="properties.n > 8")}
+            listed = client.list_anchors(**above, order_by="create_time desc", page_size=2)
+            ids = [one.id async for one in listed] if IS_ASYNC else [one.id for one in listed]
+            counts = await done(client.count_anchors(**above, group_by="properties.n"))
+            return {"ids": ids, "count": counts.count, "groups": counts.groups}
         case "watch":
             watch = await done(client.watch(space=it.space))
         case "next":

@@ -1,6 +1,7 @@
 import type {
-  Anchor, ListAnchorsRequest, LocatedAnchor, LocateRequest, Methods, WatchRequest, WatchResponse,
+  Anchor, CountAnchorsRequest, ListAnchorsRequest, LocatedAnchor, LocateRequest, Methods, WatchRequest, WatchResponse,
 } from "./api.gen.js";
+import { addPage, type Counts } from "./count.js";
 import { anchorOf } from "./error.js";
 import { Cluster } from "./features.js";
 import type { AnyFrame } from "./frames.js";
@@ -61,7 +62,7 @@ export class Client {
     await this.call("DeleteAnchor", { id, etag: options.etag, requestId: options.requestId }, options);
   }
 
-  /** Yields the matching anchors in id order, and fetches pages as they are needed. */
+  /** Yields the matching anchors in id order or by `orderBy`, and fetches pages as they are needed. */
   async *listAnchors(request: Init<ListAnchorsRequest> = {}, options?: CallOptions): AsyncGenerator<Anchor, void> {
     let pageToken = request.pageToken;
     do {
@@ -70,6 +71,18 @@ export class Client {
       // An empty page is not the end.
       pageToken = page.nextPageToken;
     } while (pageToken);
+  }
+
+  /** Counts the matching anchors through all pages: in all, and by `groupBy` or `tileZoom`. */
+  async countAnchors(request: Init<CountAnchorsRequest> = {}, options?: CallOptions): Promise<Counts> {
+    const counts: Counts = { count: 0, groups: new Map() };
+    let pageToken = request.pageToken;
+    do {
+      const page = await this.call("CountAnchors", { ...request, pageToken }, options);
+      addPage(counts, page);
+      pageToken = page.nextPageToken;
+    } while (pageToken);
+    return counts;
   }
 
   /** Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers. */

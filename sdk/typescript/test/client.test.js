@@ -225,3 +225,13 @@ test("images and projections of WebXR are converted", () => {
   const bytes = Uint8Array.from({ length: 40_000 }, (_, index) => index);
   assert.deepEqual(fromBase64(toBase64(bytes)), bytes);
 });
+
+test("the pages of a count are added up", async (t) => {
+  const page = (count, latitudeDeg, longitudeDeg, nextPageToken) => (
+    { count, groups: [{ key: "0/0/0", count, meanPosition: { latitudeDeg, longitudeDeg } }], nextPageToken }
+  );
+  const { client, requests } = await scripted(t, [page("3", 0, 8, "next"), page("1", 4, 0, "")]);
+  const groups = new Map([["0/0/0", { count: 4, meanPosition: { latitudeDeg: 1, longitudeDeg: 6 } }]]);
+  assert.deepEqual(await client.countAnchors({ tileZoom: 0 }), { count: 4, groups });
+  assert.deepEqual(requests[1].body, { tileZoom: 0, pageToken: "next" });
+});

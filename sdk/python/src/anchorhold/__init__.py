@@ -3,6 +3,7 @@
 from anchorhold._async import AsyncClient, AsyncResolver, AsyncSession, AsyncWatch
 from anchorhold._capture import Capture, CaptureHint
 from anchorhold._client import Client, Session
+from anchorhold._count import Counts
 from anchorhold._device import BuiltMap, Device, Downloaded
 from anchorhold._errors import (
     AliasExists,
@@ -90,6 +91,7 @@ __all__ = [
     "ChangesLost",
     "Circle",
     "Client",
+    "Counts",
     "Device",
     "Downloaded",
     "EtagMismatch",

@@ -358,6 +358,7 @@ class AsyncClient:
     delete_anchor = _awaitable(Client.delete_anchor)
     delete_anchors = _awaitable(Client.delete_anchors)
     list_anchors = _iterable(Client.list_anchors)
+    count_anchors = _awaitable(Client.count_anchors)
     nearest = _awaitable(Client.nearest)
     set_feature_map = _awaitable(Client.set_feature_map)
     get_feature_map = _awaitable(Client.get_feature_map)

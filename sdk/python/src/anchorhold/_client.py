@@ -21,6 +21,7 @@ from anchorhold import (
     _wire,
 )
 from anchorhold._calls import Calls
+from anchorhold._count import Counts, add_pages
 from anchorhold._credential import Credential, TokenSource
 from anchorhold._errors import AnchorholdError, AnchorNotFound, make_error
 from anchorhold._hosting import Axes, Frame, Hosted, HostProgress
@@ -331,15 +332,44 @@ class Client:
         space: Space | None = None,
         filter: Filter | None = None,
         page_size: int = 1_000,
+        order_by: str | None = None,
     ) -> Iterator[Anchor]:
-        """Yields the matching anchors in id order, and fetches pages as they are needed."""
+        """Yields the matching anchors, and fetches pages as they are needed.
+
+        They come in id order, or by "create_time" or "update_time", optionally with " desc".
+        """
         request = pb.ListAnchorsRequest(
             region=_wire.region(region),
             space=_wire.space(space),
             filter=_wire.anchor_filter(filter),
             page_size=_check.integer("page_size", page_size, least=1),
+            order_by=_check.optional_text("order_by", order_by),
         )
         return map(_wire.read_anchor, self._calls.pages(request))
+
+    def count_anchors(
+        self,
+        *,
+        region: Region | None = None,
+        space: Space | None = None,
+        filter: Filter | None = None,
+        group_by: str | None = None,
+        tile_zoom: int | None = None,
+    ) -> Counts:
+        """Counts the matching anchors.
+
+        Args:
+            group_by: "creator" or "properties.KEY".
+            tile_zoom: Instead counts the anchors on Earth by Web Mercator tiles, from 0 to 24.
+        """
+        request = pb.CountAnchorsRequest(
+            region=_wire.region(region),
+            space=_wire.space(space),
+            filter=_wire.anchor_filter(filter),
+            group_by=_check.optional_text("group_by", group_by),
+            tile_zoom=None if tile_zoom is None else _check.integer("tile_zoom", tile_zoom),
+        )
+        return add_pages(self._calls, request)
 
     def nearest(
         self,

@@ -1,6 +1,7 @@
 """What a request uses that release 0.2.0 would skip in silence.
 
 That release would store a private anchor as public, or list every anchor for a filter by creator.
+Release 0.6.0 would do that for an expression.
 """
 
 from google.protobuf.message import Message
@@ -10,6 +11,7 @@ from anchorhold.v1 import localization_service_pb2 as localization_pb
 from anchorhold.v1 import token_service_pb2 as token_pb
 
 FORMAT_4 = "format-4"
+FORMAT_8 = "format-8"
 JPEG = "jpeg"
 
 
@@ -35,3 +37,13 @@ def used_by(request: Message) -> str | None:
     if getattr(conditions, "creator", ""):
         return "the filter by creator"
     return "the filter linked_to" if getattr(conditions, "linked_to", "") else None
+
+
+def used_of_format_8(request: Message) -> str | None:
+    """The feature of format 8 in a request, for people."""
+    if isinstance(request, pb.CountAnchorsRequest):
+        return "counting"
+    filters = (getattr(request, name, None) for name in ("filter", "linked_filter"))
+    if any(getattr(it, "expression", "") for it in filters):
+        return "a filter's expression"
+    return "order_by" if getattr(request, "order_by", "") else None

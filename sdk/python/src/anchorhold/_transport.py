@@ -37,7 +37,7 @@ TIMEOUT_S_MAX = 600
 # Time for the first attempt. Each attempt that runs out of time doubles it.
 _ATTEMPT_S = 2.0
 _SLOW_ATTEMPT_S = 8.0
-_SLOW_METHODS = ("Batch", "GetFeatureMap", "ListAnchors", "Localize", "Locate")
+_SLOW_METHODS = ("Batch", "CountAnchors", "GetFeatureMap", "ListAnchors", "Localize", "Locate")
 # The slowest uplink that requests get time for: 256 kbit/s.
 _BYTES_PER_S_MIN = 32_000
 # How long it is remembered that nodes lack a feature.
@@ -141,10 +141,12 @@ class Call:
         # An earlier call with this id counts as one attempt.
         self.unknown_attempts = int(request_id in transport.unknown_ids)
 
-    def features(self, age_s_max: float = _RECHECK_S) -> frozenset[str]:
-        """What the cluster can do. A node is asked again until it has listed format 4."""
+    def features(
+        self, age_s_max: float = _RECHECK_S, wanted: str = _features.FORMAT_4
+    ) -> frozenset[str]:
+        """What the cluster can do. A node is asked again until it has listed `wanted`."""
         known = self._transport.cluster.features
-        if known and (_features.FORMAT_4 in known[0] or time.monotonic() < known[1] + age_s_max):
+        if known and (wanted in known[0] or time.monotonic() < known[1] + age_s_max):
             return known[0]
         # A call of its own: its failures say nothing about the outcome of a write.
         call = Call(self._transport)
@@ -162,11 +164,14 @@ class Call:
 
     def require_features(self, request: Message) -> None:
         """Raises NOT_FINALIZED if the cluster might ignore a part of `request`."""
-        feature = _features.used_by(request)
-        if feature is not None and _features.FORMAT_4 not in self.features(age_s_max=0):
-            advice = "upgrade all nodes, then run `anchorhold cluster finalize`"
-            message = f"{feature} needs release 0.3.0: {advice}"
-            raise make_error("FAILED_PRECONDITION", "NOT_FINALIZED", message)
+        for feature, wanted, release in (
+            (_features.used_of_format_8(request), _features.FORMAT_8, "a release after 0.6.0"),
+            (_features.used_by(request), _features.FORMAT_4, "release 0.3.0"),
+        ):
+            if feature is not None and wanted not in self.features(0, wanted):
+                advice = "upgrade all nodes, then run `anchorhold cluster finalize`"
+                message = f"{feature} needs {release}: {advice}"
+                raise make_error("FAILED_PRECONDITION", "NOT_FINALIZED", message)
 
     def unary(
         self, method: str, request: Message, reply: type[Reply], package: str = "v1"

@@ -115,7 +115,9 @@ class Filter:
     """Anchors that have all of `properties`, all of `tags_all` and at least one of `tags_any`.
 
     With `creator`, only those of that creator. With `linked_to`, an anchor or its id, only those
-    that have a link to it.
+    that have a link to it. With `expression`, only those for which it is true, such as
+    `properties.priority > 3 AND NOT tags:"done"`. Put users' text into the other fields, which
+    need no quoting.
     """
 
     properties: Mapping[str, str] | None = None
@@ -123,6 +125,7 @@ class Filter:
     tags_any: Sequence[str] = ()
     creator: str | None = None
     linked_to: "AnchorRef | None" = None
+    expression: str | None = None
 
 
 @dataclass(frozen=True)

@@ -140,8 +140,8 @@ def anchor_filter(value: Filter | None) -> pb.Filter | None:
     if value is None:
         return None
     _check.instance("filter", value, Filter)
-    for name, given in ("creator", value.creator), ("linked_to", value.linked_to):
-        if given == "":
+    for name in "creator", "linked_to", "expression":
+        if getattr(value, name) == "":
             raise ValueError(f"a filter's {name} must not be empty: it would match every anchor")
     return pb.Filter(
         properties=_check.properties(value.properties),
@@ -149,6 +149,7 @@ def anchor_filter(value: Filter | None) -> pb.Filter | None:
         tags_any=_check.texts("tags_any", value.tags_any),
         creator=_check.optional_text("creator", value.creator),
         linked_to="" if value.linked_to is None else anchor_id(value.linked_to),
+        expression=_check.optional_text("expression", value.expression),
     )
 
 
