@@ -1,7 +1,7 @@
 // One user's visit to the console of a three-zone demo. The steps build on each other.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { getPriority, setPriority } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -89,9 +89,9 @@ await step("the client port leads to the console, which refuses a wrong key", as
   await shows(page, "#sign-in-error", "not a whole key");
 });
 
-await step("an API key shows anchors and shards, and says that there are more", async () => {
+await step("an API key shows anchors and shards, and counts them", async () => {
   await signIn(page, demo.apiKey, "");
-  await shows(page, "#map-status", /Live.*More than 106 anchors/);
+  await shows(page, "#map-status", /Live.*156 anchors/);
   await draws("6 single anchors, 1 group");
   assert.doesNotMatch(await page.locator("canvas").getAttribute("aria-label") ?? "", / 0 shards/);
   await shows(page, "#shards", /s\d+ · zone [abc].*Add the admin key/);
@@ -114,8 +114,8 @@ await step("search, results and map work by keyboard", async () => {
   await page.keyboard.press("/");
   await page.keyboard.type("47.3102, 8.5\n");
   await shows(page, "#results h3", "stop 10");
-  // The search button, the photo button, the close button, the anchor's link and zoom, the first result, the second.
-  for (let tabs = 0; tabs < 7; tabs++) await page.keyboard.press("Tab");
+  // The search button, the photo button, the close button, the first result, the second.
+  for (let tabs = 0; tabs < 5; tabs++) await page.keyboard.press("Tab");
   await page.keyboard.press("Enter");
   await shows(page, "#results h3", "stop 11");
   await shows(page, ":focus", "stop 11");
@@ -228,6 +228,54 @@ await step("a link on Earth appears and goes while its anchor is selected", asyn
   await shows(page, "#map .link text", "hall 9");
   await call("UpdateAnchor", { anchor: { id: "alias:hall-9" }, updateMask: { paths: ["links"] } });
   await page.locator("#map .link, .neighbors").first().waitFor({ state: "detached" });
+});
+
+await step("a change between the watches of two views reaches the selected anchor", async () => {
+  const { anchor: { id } } = await call("CreateAnchor", { anchor: { pose: { geo: { latitudeDeg: 1, longitudeDeg: 1 } }, alias: "brief" } });
+  let release = (): void => undefined;
+  const released = new Promise<void>((resolve) => (release = resolve));
+  await page.route("**/Watch", (route) => released.then(() => route.continue()));
+  await search(id);
+  await shows(page, "#results h3", "brief");
+  await shows(page, "#map-status", "Connecting");
+  await call("DeleteAnchor", { id });
+  release();
+  await shows(page, "#results", "was deleted");
+  await page.unrouteAll({ behavior: "wait" });
+});
+
+await step("a search has a total, the map fits and counts all of it, and an expression stays text", async () => {
+  const notes = Array.from({ length: 1200 }, (_, at) => `${40 + (at % 3) * 5},${20.1 + at / 1e6},Boiler room,${at % 4}`);
+  const file = join(demo.data_dir, "notes.csv");
+  writeFileSync(file, `latitude,longitude,name,priority\n${notes.join("\n")}\n`);
+  await demo.run("import", file);
+  for (const [text, total] of [["boiler room", "1,200"], [`properties.priority > 0 AND NOT tags:"${MARKUP}"`, "900"]] as const) {
+    await search(text);
+    await shows(page, "#results .total", `${total} anchors`);
+    await shows(page, "#map-status", `Live${total} anchors in`);
+    await draws("0 single anchors, 3 groups");
+  }
+  await shows(page, "#filter", MARKUP);
+  assert.equal(await page.locator("main img, main b").count(), 0);
+  await search("properties.priority > 0 and tags:*");
+  await shows(page, "#results [role=alert]", "position 25");
+  await demo.run("anchor", "rm", "--where", "properties.priority:*", "--yes");
+  await shows(page, "#map-status", "No anchors in");
+  await page.getByRole("button", { name: "Remove the filter" }).click();
+});
+
+await step("before an upgrade is finalized, the map and the search for a word still work", async () => {
+  const json = { code: "failed_precondition", reason: "NOT_FINALIZED", message: "not finalized", retry: "never", outcome: "not_applied" };
+  await page.route(/(Count|List)Anchors$/, (route) => {
+    const isNew = route.request().url().endsWith("CountAnchors") || route.request().postData()?.includes('"expression"');
+    return isNew ? route.fulfill({ status: 400, json }) : route.continue();
+  });
+  await search("corridor");
+  await shows(page, "#results h2", "With tag:corridor");
+  await shows(page, "#map-status", "Live30 anchors in");
+  await search("lab-8");
+  await shows(page, "#results h2", "With alias:lab-8");
+  await page.unrouteAll({ behavior: "wait" });
 });
 
 const scene = (path: string): string => join(demo.data_dir, "scene", path);

@@ -1,10 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { children, EARTH_END, FACES, indexAt, indexesIn, pointOf, toVector } from "../src/map/cells.js";
+import { joinTiles } from "../src/map/counts.js";
 import { readExif } from "../src/map/exif.js";
 import { parseQuery } from "../src/map/search.js";
 import { shapesOf } from "../src/map/shard-shapes.js";
-import { gridOf, TILES_MAX } from "../src/map/tiles.js";
+import { gridOf, mercatorY, TILES_MAX } from "../src/map/tiles.js";
+import { wordExpression } from "../src/map/words.js";
 import { exif } from "./photos.js";
 
 const WORLD = { west: -200, south: -85, east: 200, north: 85 };
@@ -19,14 +21,19 @@ await test("the center of a cell has an index inside the cell", () => {
 await test("a view has a bounded number of tiles, which cover it once", () => {
   const acrossTheAntimeridian = { west: 170, south: -20, east: 195, north: -10 };
   for (const view of [WORLD, acrossTheAntimeridian, { west: 8.54, south: 47.37, east: 8.5401, north: 47.3701 }]) {
-    const { tiles, keyAt } = gridOf(view);
-    const keys = new Set(tiles.map((tile) => tile.key));
-    assert.ok(tiles.length <= TILES_MAX && keys.size === tiles.length);
-    assert.ok(keys.has(keyAt([view.west, view.south])) && keys.has(keyAt([view.east, view.north])));
-    assert.ok(tiles.every((tile) => -180 <= tile.west && tile.west < tile.east && tile.east <= 180));
+    const { zoom, bounds: { west, south, east, north } } = gridOf(view);
+    const width = west < east ? east - west : east - west + 360;
+    assert.ok(Math.round((width / 360) * (mercatorY(south) - mercatorY(north)) * 4 ** zoom) <= TILES_MAX && zoom <= 24);
+    assert.ok(south <= view.south && view.north <= north && (width === 360 || (west <= view.west && view.east <= west + width)));
+    assert.ok(-180 <= west && east <= 180);
   }
   const { west, east } = gridOf(acrossTheAntimeridian).bounds;
   assert.ok(west <= 170 && -165 <= east && east < west);
+});
+
+await test("joined tiles are drawn where most of their anchors are", () => {
+  const joined = joinTiles([{ position: [8, 4], count: 1 }, { position: [90, 0], count: 2 }, { position: [0, 0], count: 7 }], 0.1);
+  assert.deepEqual(joined, [{ position: [1, 0.5], count: 8 }, { position: [90, 0], count: 2 }]);
 });
 
 await test("each shard is labelled inside itself, and only several shards have borders", () => {
@@ -44,6 +51,11 @@ await test("the search box tells its forms apart", () => {
   assert.deepEqual(parseQuery("space:7"), { kind: "space", space: 7 });
   assert.deepEqual(parseQuery("a=b=c"), { kind: "filter", filter: { properties: { a: "b=c" } }, text: "a=b=c" });
   assert.deepEqual(parseQuery("tag:a=b"), { kind: "filter", filter: { tagsAll: ["a=b"] }, text: "tag:a=b" });
+  for (const text of ["properties.a=1", 'NOT (tags:"a")', "alias:*", "creator = 'ann'", "priority>=3"]) {
+    assert.deepEqual(parseQuery(text), { kind: "filter", filter: { expression: text }, text });
+  }
+  assert.equal(wordExpression('1" \\', [{ property: '"' }]), String.raw`properties."\""="1\" \\"`);
+  assert.equal(wordExpression("a".repeat(700), ["alias"]), "");
   assert.throws(() => parseQuery("91, 0"), /latitude/);
   assert.throws(() => parseQuery("space:x"), /number/);
 });

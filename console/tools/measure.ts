@@ -35,7 +35,7 @@ try {
   start = performance.now();
   await signIn(page, demo.apiKey, demo.adminKey);
   await reach("from signing in until the shards are listed with counts", "#shards .row");
-  await reach("from signing in until every tile is read", "#map-status:has-text('in this area')");
+  await reach("from signing in until the view is counted", "#map-status:has-text('in this area')");
   await reach("from signing in until all is drawn", "canvas[aria-label^='Map with']:not([aria-label*=' 0 single anchors, 0 groups'])");
   console.log(`${await page.locator("#map-status").innerText()}\n${received} bytes of API responses`);
   await browser.close();

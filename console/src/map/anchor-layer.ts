@@ -4,20 +4,19 @@ import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
 import { type WatchEvent, WatchEventType } from "../../gen/anchorhold/v1/watch_service_pb.js";
 import type { Session } from "../api.js";
 import { button, byId, type Child, el, update } from "../dom.js";
-import { clock, counted, thousands, words } from "../format.js";
+import { clock, counted, words } from "../format.js";
 import { positionOf, titleOf } from "./anchors.js";
 import type { Canvas } from "./canvas.js";
 import { gridOf } from "./tiles.js";
-import { type Filter, type LoadedTile, Viewport } from "./viewport.js";
+import { type Contents, type Filter, Viewport } from "./viewport.js";
 
 export interface LayerListener {
   onEvents: (events: WatchEvent[]) => void;
+  onLive: () => void;
   onChoose: (anchor: Anchor) => void;
 }
 
 const DRAW_PAUSE_MS = 100;
-/** While a view loads, each drawing clusters all its anchors anew. */
-const LOADING_DRAW_PAUSE_MS = 700;
 const CHANGES_SHOWN = 6;
 const LIVENESS = {
   connecting: ["idle", "Connecting"],
@@ -28,39 +27,40 @@ const LIVENESS = {
 
 export class AnchorLayer {
   private viewport: Viewport | undefined;
-  /** The tiles of the view before, which stay until the new ones are read. */
-  private previous: LoadedTile[] = [];
-  private drawn: LoadedTile[] = [];
+  /** That of the view before stays until the new one is read. */
+  private drawn: Contents | undefined;
   private changes: { event: WatchEvent; time: Date }[] = [];
   private newEvents: WatchEvent[] = [];
   private filter: Filter = {};
-  private due: { timer: number; pauseMs: number } | undefined;
+  private timer: number | undefined;
 
   constructor(private readonly session: Session, private readonly canvas: Canvas, private readonly listener: LayerListener) {
-    canvas.setAnchors([]);
+    canvas.setMarkers([], false);
     this.draw();
   }
 
+  /** Pauses until `follow` is called. */
   setFilter(filter: Filter): void {
     this.pause();
-    [this.filter, this.previous] = [filter, []];
-    this.follow();
+    this.filter = filter;
+    this.canvas.setMarkers([], false);
+    this.draw();
   }
 
   /** Ends the watch and all reads until `follow` is called again. */
   pause(): void {
     this.viewport?.stop();
-    [this.viewport, this.previous] = [undefined, this.drawn];
+    this.viewport = undefined;
   }
 
   follow(): void {
     const { account } = this.session;
     const grid = gridOf(this.canvas.view);
-    const keys = (it: typeof grid | undefined): string | undefined => it?.tiles.map((tile) => tile.key).sort().join();
-    if (!account || account.who.scope?.kind.case === "localSpace" || keys(grid) === keys(this.viewport?.grid)) return;
+    if (!account || account.who.scope?.kind.case === "localSpace" || JSON.stringify(grid) === JSON.stringify(this.viewport?.grid)) return;
     if (this.viewport) this.pause();
     this.viewport = new Viewport(this.session, account, grid, this.filter, {
       onChange: () => this.drawSoon(),
+      onLive: this.listener.onLive,
       onEvents: (events) => {
         const time = new Date();
         this.newEvents = events.slice(-50);
@@ -74,24 +74,19 @@ export class AnchorLayer {
   }
 
   private drawSoon(): void {
-    const pauseMs = this.viewport?.isLoading ? LOADING_DRAW_PAUSE_MS : DRAW_PAUSE_MS;
-    if (this.due && this.due.pauseMs <= pauseMs) return;
-    clearTimeout(this.due?.timer);
-    const timer = window.setTimeout(() => {
-      this.due = undefined;
+    this.timer ??= window.setTimeout(() => {
+      this.timer = undefined;
       if (!this.session.signal.aborted) this.draw();
-    }, pauseMs);
-    this.due = { timer, pauseMs };
+    }, DRAW_PAUSE_MS);
   }
 
   private draw(): void {
-    const loaded = [...(this.viewport?.loaded.values() ?? [])];
-    const tiles = this.tilesToDraw(loaded);
-    if (tiles.length !== this.drawn.length || tiles.some((it, at) => it !== this.drawn[at])) this.canvas.setAnchors(tiles);
-    this.drawn = tiles;
+    const contents = this.viewport?.contents ?? this.drawn;
+    if (contents && contents !== this.drawn) this.canvas.setMarkers(contents.markers, Object.keys(this.filter).length > 0);
+    this.drawn = contents;
     if (this.newEvents.length > 0) this.canvas.pulse(this.newEvents.map((it) => positionOf(it.anchor)).filter((it) => !!it));
     this.newEvents = [];
-    update(byId("map-status"), ...this.status(loaded));
+    update(byId("map-status"), ...this.status());
     byId("changes-section").hidden = !this.viewport;
     const rows = this.changes.flatMap(({ event: { type, anchor }, time }) => (anchor ? [
       el("li", button(`${anchor.id}/${anchor.revision}/${type}`, "row", () => this.listener.onChoose(anchor),
@@ -100,26 +95,14 @@ export class AnchorLayer {
     update(byId("changes"), rows.length > 0 ? el("ul.rows", ...rows) : el("p.hint", "Changes in the view appear here as they happen."));
   }
 
-  /** Without a GPU, a drawing can hold up the reads for seconds. So a view that loads is drawn anew only when its tiles have doubled. */
-  private tilesToDraw(loaded: LoadedTile[]): LoadedTile[] {
-    const filled = loaded.filter((it) => it.anchors.length > 0);
-    if (this.viewport?.isLoading === false) return filled;
-    if (this.previous.length > 0) return this.previous;
-    return this.viewport?.problem || filled.length === 0 ? filled : filled.slice(0, 2 ** Math.floor(Math.log2(filled.length)));
-  }
-
-  private status(loaded: LoadedTile[]): Child[] {
+  private status(): Child[] {
     const { viewport, session: { account, admin } } = this;
     if (!account) return admin ? ["Shards only: the admin key cannot read anchors"] : [];
     if (account.who.scope?.kind.case === "localSpace") return ["This token is confined to a local space, which is not on the map"];
-    if (!viewport) return [];
-    if (viewport.problem) return [el("span.dot.bad"), `Anchors cannot be read. ${viewport.problem} Trying again…`];
-    if (viewport.isLoading) return [el("span.spinner"), "Loading anchors…"];
-    const [tone, liveness] = LIVENESS[viewport.liveness];
-    const count = new Set(loaded.flatMap((it) => it.anchors.map((anchor) => anchor.id))).size;
-    let summary = count === 0 ? "No anchors in this area" : `${counted(count, "anchor")} in this area`;
-    if (loaded.some((it) => it.hasMore)) summary = `More than ${thousands(count)} anchors in this area: zoom in to see all`;
-    const gaps = loaded.some((it) => it.isIncomplete) && el("span.error", "A shard does not answer");
-    return [el(`span.dot.${tone}`), el("strong", liveness), el("span", summary), gaps];
+    if (viewport?.problem) return [el("span.dot.bad"), `Anchors cannot be read. ${viewport.problem} Trying again…`];
+    if (!viewport?.contents) return [el("span.spinner"), "Loading anchors…"];
+    const [[tone, liveness], { total, gap }] = [LIVENESS[viewport.liveness], viewport.contents];
+    const number = total === 0 && !gap ? "No anchors" : counted(total, "anchor");
+    return [el(`span.dot.${tone}`), el("strong", liveness), el("span", `${gap ? "At least " : ""}${number} in this area`), gap && el("span.error", gap)];
   }
 }

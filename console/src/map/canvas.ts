@@ -7,18 +7,18 @@ import {
 import { byId } from "../dom.js";
 import { counted } from "../format.js";
 import type { Theme } from "../theme.js";
-import { positionOf, titleOf } from "./anchors.js";
+import { positionOf } from "./anchors.js";
 import { lonNear, type LonLat } from "./cells.js";
+import { joinTiles, type Marker } from "./counts.js";
 import { loadLand } from "./land.js";
 import type { Circle } from "./photo.js";
 import { axes, grid, gridStep, meters, type Subject, surroundings, svg, type Xy } from "./scene.js";
 import { shapesOf, type Span } from "./shard-shapes.js";
-import { CLUSTER_PX, layersOf, type SourceName, stipple, styleOf } from "./style.js";
+import { CLUSTER_PX, layersOf, type SourceName, styleOf } from "./style.js";
 import { type Bounds, LATITUDE_MAX } from "./tiles.js";
-import type { LoadedTile } from "./viewport.js";
 
 export interface DrawnShard extends Span {
-  color: string;
+  hasLeader: boolean;
   label: string;
 }
 
@@ -38,12 +38,15 @@ const ZOOM_MAX = 22;
 /** From here on the map has a grid, and groups only anchors whose dots would cover each other. */
 const CLOSE_ZOOM = 17;
 const CLOSE_CLUSTER_PX = 5;
+/** Leaves room for a circle with six digits. */
+const TILE_GROUP_PX = 52;
 
 export class Canvas {
   private readonly map: MapLibre;
   private readonly ready: Promise<unknown>;
   private shards: DrawnShard[] = [];
   private labels: (LonLat | undefined)[] = [];
+  private areas: LonLat[][][] = [];
   private pulseTimer = 0;
   private readonly scene = svg("svg.scene", { "aria-hidden": "true" });
   private subject: Subject | undefined;
@@ -62,7 +65,6 @@ export class Canvas {
     this.map.addControl(new NavigationControl({ showCompass: false }), "top-right");
     this.map.addControl(new ScaleControl({}), "bottom-left");
     this.ready = new Promise((resolve) => this.map.once("style.load", resolve));
-    void this.ready.then(() => this.map.addImage("stipple", stipple(), { pixelRatio: 2 }));
     this.map.getCanvasContainer().append(this.scene);
     this.map.on("move", () => this.drawScene());
     this.map.on("moveend", () => {
@@ -130,32 +132,18 @@ export class Canvas {
 
   setShards(shards: DrawnShard[]): void {
     const bounds = (list: DrawnShard[]): string => list.map((it) => `${it.first}-${it.end}`).join();
-    const looks = (list: DrawnShard[]): string => list.map((it) => it.color + it.label).join();
+    const looks = (list: DrawnShard[]): string => list.map((it) => `${it.label} ${String(it.hasLeader)}`).join();
     const before = this.shards;
     this.shards = shards;
     if (bounds(before) !== bounds(shards)) this.drawShapes();
     else if (looks(before) !== looks(shards)) this.drawLeaders();
   }
 
-  /** A tile with more anchors than were read is dotted and gets one marker: its first ids are no fair sample. */
-  setAnchors(tiles: LoadedTile[]): void {
-    const features = new Map<string, Feature>();
-    for (const { tile, anchors, hasMore } of tiles) {
-      const last = positionOf(anchors.at(-1));
-      if (hasMore && last) {
-        features.set(tile.key, point(last, { count: anchors.length, more: 1 }));
-        continue;
-      }
-      for (const anchor of anchors) {
-        const position = positionOf(anchor);
-        if (position) features.set(anchor.id, point(position, { count: 1, more: 0, title: titleOf(anchor) }));
-      }
-    }
-    this.fill("anchors", collection([...features.values()]));
-    const squares = tiles.filter((it) => it.hasMore).map(({ tile: { west, south, east, north } }) => (
-      [[[west, south], [east, south], [east, north], [west, north], [west, south]]]
-    ));
-    this.fill("full", { type: "MultiPolygon", coordinates: squares });
+  /** `isMatch` draws them in the color of a search's results. */
+  setMarkers(markers: Marker[], isMatch: boolean): void {
+    const areTiles = markers.every((it) => it.title === undefined);
+    const drawn = areTiles ? joinTiles(markers, TILE_GROUP_PX / (512 * 2 ** this.zoom)) : markers;
+    this.fill("anchors", collection(drawn.map(({ position, count, title = "" }) => point(position, { count, title, isMatch }))));
   }
 
   setResults(results: { position: LonLat; isSelected: boolean }[]): void {
@@ -211,9 +199,7 @@ export class Canvas {
     const { areas, borders, labels } = shapesOf(this.shards, this.view, this.map.getZoom());
     // A label inside the only shard in sight would name a place that means nothing.
     this.labels = borders.length > 0 || this.zoom < 4 ? labels : [];
-    this.fill("areas", collection(areas.map((rings, id) => (
-      { type: "Feature", id, properties: {}, geometry: { type: "MultiPolygon", coordinates: rings.map((it) => [it]) } }
-    ))));
+    this.areas = areas;
     this.fill("borders", { type: "MultiLineString", coordinates: borders });
     this.drawLeaders();
   }
@@ -223,9 +209,8 @@ export class Canvas {
       const position = this.labels[at];
       return position ? [point(position, { text: label })] : [];
     })));
-    void this.ready.then(() => {
-      this.shards.forEach(({ color }, id) => this.map.setFeatureState({ source: "areas", id }, { color }));
-    });
+    const rings = this.shards.flatMap(({ hasLeader }, at) => (hasLeader ? [] : this.areas[at] ?? []));
+    this.fill("areas", { type: "MultiPolygon", coordinates: rings.map((it) => [it]) });
   }
 
   private fill(name: SourceName, content: GeoJSON): void {
@@ -248,7 +233,7 @@ export class Canvas {
     const parts = [
       counted(drawn("anchors", place), "single anchor"),
       counted(drawn("groups", place), "group"),
-      counted(drawn("areas", (it) => it.id), "shard"),
+      counted(this.areas.filter((it) => it.length > 0).length, "shard"),
     ];
     const keys = "Arrow keys move it, plus and minus zoom, Enter finds the anchors nearest to its center.";
     this.map.getCanvas().setAttribute("aria-label", `Map with ${parts.join(", ")}. ${keys}`);

@@ -1,7 +1,7 @@
 // The map page: connects the canvas, the search box and the list of shards to a session.
 
 import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
-import { explain, isAborted, type Session } from "../api.js";
+import { type Credential, explain, isAborted, type Session } from "../api.js";
 import { button, byId, type Child, el, inputById, swatch, update, withAttributes } from "../dom.js";
 import { counted, thousands } from "../format.js";
 import type { Theme } from "../theme.js";
@@ -10,19 +10,18 @@ import type { Zones } from "../zones.js";
 import { AnchorLayer } from "./anchor-layer.js";
 import { positionOf } from "./anchors.js";
 import { Canvas } from "./canvas.js";
-import { keyOfId, keysOf, lonNear, type LonLat } from "./cells.js";
+import { keyOfId, keysOf, type LonLat } from "./cells.js";
+import { readExtent } from "./counts.js";
 import { readLinks } from "./links.js";
 import { acceptPhotos } from "./photo.js";
 import { Results } from "./results.js";
-import { type FilterQuery, type Found, parseQuery, type Query, readLandmarks, search } from "./search.js";
+import { type FilterQuery, type Found, parseQuery, type Query, readAnchor, readLandmarks, search } from "./search.js";
 import { boundsOf, shardsOf, spansOf } from "./shard-shapes.js";
 import { SpaceList } from "./spaces.js";
-import { LATITUDE_MAX } from "./tiles.js";
+import { boundsAround } from "./tiles.js";
 import type { Filter } from "./viewport.js";
 
 const SHARDS_LISTED_MAX = 200;
-/** A partial listing that spans no more than this is taken for one site. */
-const SITE_DEGREES = 0.01;
 
 export class MapPage {
   /** Unset if the browser cannot draw it. Searches work without it. */
@@ -35,6 +34,8 @@ export class MapPage {
   private topology: Topology | undefined;
   private filter: Filter = {};
   private searching = new AbortController();
+  /** Set while the first view of an account is being chosen. */
+  private opening: AbortSignal | undefined;
   /** How many accounts the cluster had when `accounts` was filled. */
   private accountsListed: number | undefined;
 
@@ -49,6 +50,7 @@ export class MapPage {
     }
     this.results = new Results(this.canvas, {
       shardOf: (anchor) => this.shardOf(anchor),
+      readAnchor: async (anchor) => (this.session?.account ? readAnchor(this.session.account, anchor.id, this.session.signal) : anchor),
       readLandmarks: async ({ id }) => (this.session?.account ? readLandmarks(this.session.account, id, this.session.signal) : []),
       readLinks: async (anchor) => (this.session?.account ? readLinks(this.session.account, anchor, this.session.signal) : { neighbors: [] }),
       onChoose: (id) => void this.find({ kind: "id", id }, false),
@@ -64,6 +66,7 @@ export class MapPage {
   }
 
   start(session: Session): void {
+    const isNewAccount = session.account?.who.account !== this.session?.account?.who.account;
     [this.session, this.topology, this.accountsListed] = [session, undefined, undefined];
     this.results.show(undefined);
     this.spaces.start(session);
@@ -71,8 +74,10 @@ export class MapPage {
     byId("admin-only").hidden = !!session.account || !session.admin;
     this.layer = this.canvas && new AnchorLayer(session, this.canvas, {
       onEvents: (events) => this.results.apply(events),
+      onLive: () => void this.results.refresh(),
       onChoose: (anchor) => void this.find({ kind: "id", id: anchor.id }, true),
     });
+    if (isNewAccount && session.account && !session.account.who.scope) void this.open(session.account, session.signal);
     this.setFilter(undefined);
     this.renderShards();
     if (this.followLink()) return;
@@ -98,7 +103,7 @@ export class MapPage {
   /** A map that nobody sees holds no watch: browsers allow few connections to one host. */
   followView(): void {
     if (document.hidden || byId("map-page").inert) this.layer?.pause();
-    else this.layer?.follow();
+    else if (!this.opening) this.layer?.follow();
   }
 
   private async listAccounts(count: number | undefined): Promise<void> {
@@ -152,9 +157,7 @@ export class MapPage {
   private async find(query: Query, movesMap: boolean): Promise<void> {
     const { session } = this;
     if (!session?.account) return;
-    this.searching.abort();
-    this.searching = new AbortController();
-    const signal = AbortSignal.any([session.signal, this.searching.signal]);
+    const signal = this.beginSearch(session.signal);
     this.results.wait();
     let found: Found;
     try {
@@ -169,7 +172,7 @@ export class MapPage {
     if (movesMap) this.fit(query, found);
   }
 
-  private fit(query: Query, { hits, space, isPartial }: Found): void {
+  private fit(query: Query, { hits, space, extent }: Found): void {
     if (query.kind === "photo") {
       void this.results.zoomToSelected();
       return;
@@ -178,18 +181,28 @@ export class MapPage {
     const only = hits.length === 1 && query.kind !== "near" && query.kind !== "space" ? hits[0]?.anchor : undefined;
     const positions = hits.map((it) => positionOf(it.anchor)).filter((it) => !!it);
     if (only && (query.kind === "id" || only.featureMap || space)) void this.results.zoomToSelected();
-    else this.frame(query.kind === "near" ? [query.position, ...positions] : positions, isPartial ?? false);
+    else this.frame(query.kind === "near" ? [query.position, ...positions] : extent ?? positions);
   }
 
-  private frame(positions: LonLat[], isPartial: boolean): void {
-    const [first] = positions;
-    if (!first) return;
-    const lons = positions.map(([lon]) => lonNear(lon, first[0]));
-    const lats = positions.map(([, lat]) => Math.max(-LATITUDE_MAX, Math.min(LATITUDE_MAX, lat)));
-    const bounds = { west: Math.min(...lons), south: Math.min(...lats), east: Math.max(...lons), north: Math.max(...lats) };
-    // A partial listing lies in one corner of what the filter matches.
-    if (isPartial && Math.max(bounds.east - bounds.west, bounds.north - bounds.south) > SITE_DEGREES) return;
-    this.canvas?.show(bounds, positions.length === 1 ? Math.max(8, this.canvas.zoom) : undefined);
+  private frame(positions: LonLat[]): void {
+    if (positions.length > 0) this.canvas?.show(boundsAround(positions), positions.length === 1 ? Math.max(8, this.canvas.zoom) : undefined);
+  }
+
+  /** Fits the map to the account's anchors before it loads any, unless the user moves it or searches meanwhile. */
+  private async open(account: Credential, sessionSignal: AbortSignal): Promise<void> {
+    const signal = this.opening = this.beginSearch(sessionSignal);
+    const view = JSON.stringify(this.canvas?.view);
+    // If they cannot be counted, the map stays where it is.
+    const positions = await readExtent(account, {}, signal).catch(() => []);
+    if (!isAborted(signal) && view === JSON.stringify(this.canvas?.view)) this.frame(positions);
+    if (this.opening === signal) this.opening = undefined;
+    this.followView();
+  }
+
+  private beginSearch(sessionSignal: AbortSignal): AbortSignal {
+    this.searching.abort();
+    this.searching = new AbortController();
+    return AbortSignal.any([sessionSignal, this.searching.signal]);
   }
 
   private shardOf(anchor: Anchor): Child {
@@ -208,8 +221,7 @@ export class MapPage {
     const spans = new Map(spansOf(account, shards).map((span) => [span.id, span]));
     this.canvas?.setShards(shards.flatMap((shard) => {
       const span = spans.get(shard.id);
-      const count = shard.report ? `\n${counted(shard.report.anchors, "anchor")}` : "";
-      return span ? [{ ...span, color: this.zones.color(shard.leader), label: this.describe(shard) + count }] : [];
+      return span ? [{ ...span, hasLeader: !!shard.leader, label: shardName(shard.id) }] : [];
     }));
     const rows = shards.slice(0, SHARDS_LISTED_MAX).map((shard) => {
       const span = spans.get(shard.id);

@@ -4,7 +4,7 @@ import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
 import { type WatchEvent, WatchEventType } from "../../gen/anchorhold/v1/watch_service_pb.js";
 import { explain } from "../api.js";
 import { button, byId, type Child, el, update, withAttributes } from "../dom.js";
-import { distance, thousands } from "../format.js";
+import { counted, distance, thousands } from "../format.js";
 import { localOf, positionOf, titleOf } from "./anchors.js";
 import type { Canvas } from "./canvas.js";
 import { details, kindName } from "./details.js";
@@ -17,6 +17,8 @@ import { type Found, LANDMARKS_FORMAT, type MapPart } from "./search.js";
 
 export interface ResultsSource {
   shardOf: (anchor: Anchor) => Child;
+  /** Unset if it is gone. */
+  readAnchor: (anchor: Anchor) => Promise<Anchor | undefined>;
   readLandmarks: (anchor: Anchor) => Promise<MapPart[]>;
   readLinks: (anchor: Anchor) => Promise<Links>;
   /** An anchor of the plan or of a link that is no result was chosen. */
@@ -99,9 +101,23 @@ export class Results {
     this.render();
   }
 
+  /** Reads the selected anchor and its links again: it may have changed while the map had no watch, as between two views. */
+  async refresh(): Promise<void> {
+    const { hit, anchor: before } = this;
+    if (!hit || !before) return;
+    const now = await this.source.readAnchor(before).catch(() => before);
+    // An event meanwhile may be newer.
+    if (this.anchor !== before) return;
+    if (now) hit.anchor = now;
+    else this.gone.add(before.id);
+    this.readLinks();
+    this.mark();
+    this.render();
+  }
+
   render(): void {
     if (!this.found) return;
-    const { title, hits, note, photo } = this.found;
+    const { title, hits, total, note, photo } = this.found;
     const selected = this.anchor;
     const rows = hits.map(({ anchor, distanceM }) => el("li", withAttributes(
       button(anchor.id, this.gone.has(anchor.id) ? "row.gone" : "row", () => this.select(anchor.id),
@@ -109,16 +125,19 @@ export class Results {
       { "aria-current": String(anchor.id === this.selected) },
     )));
     const close = withAttributes(button("close", "icon", () => this.close(), "×"), { "aria-label": "Close the results" });
+    const top = byId("results").querySelector(".hits")?.scrollTop ?? 0;
     update(byId("results"),
       el("header", el("h2", title), close),
       photo ? photoResult(photo, this.hit?.localized) : hits.length === 0 && el("p.hint", "No anchor found."),
+      !!total && el("p.total", counted(total, "anchor")),
+      hits.length > 1 && el("ul.rows.hits", ...rows),
+      note && el("p.hint", note),
       selected && details(selected, {
         shard: this.source.shardOf(selected), landmarks: this.landmarks?.status, isGone: this.gone.has(selected.id),
         links: this.links && linkList(this.links, (id) => this.choose(id)), onZoom: () => void this.zoomToSelected(),
       }),
-      hits.length > 1 && el("ul.rows", ...rows),
-      note && el("p.hint", note),
     );
+    byId("results").querySelector(".hits")?.scrollTo({ top });
   }
 
   private close(): void {
@@ -214,7 +233,9 @@ export class Results {
     if (this.links?.id !== this.anchor?.id) this.readLinks();
     this.markPlan();
     this.canvas?.setSubject(this.subject);
-    this.canvas?.setResults((this.found?.hits ?? []).flatMap(({ anchor }) => {
+    // A filtered map has all matches already, and would show the listed ones twice.
+    const marked = (this.found?.hits ?? []).filter((it) => !this.found?.filter || it.anchor.id === this.selected);
+    this.canvas?.setResults(marked.flatMap(({ anchor }) => {
       const position = positionOf(anchor);
       return position && !this.gone.has(anchor.id) ? [{ position, isSelected: anchor.id === this.selected }] : [];
     }));

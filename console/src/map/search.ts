@@ -5,11 +5,13 @@ import { AnchorService, type ListAnchorsRequestSchema } from "../../gen/anchorho
 import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
 import { type DescriptorKind, LandmarkMapSchema, type LocalizedAnchor } from "../../gen/anchorhold/v1/localization_service_pb.js";
 import { LocateService } from "../../gen/anchorhold/v1/locate_service_pb.js";
-import { type Credential, within } from "../api.js";
+import { codeOf, type Credential, explain, within } from "../api.js";
 import { localOf } from "./anchors.js";
 import type { LonLat } from "./cells.js";
+import { count, readExtent } from "./counts.js";
 import { localizePhoto, type PhotoQuery, type Preview } from "./photo.js";
 import type { Filter } from "./viewport.js";
+import { asSearch, hasWord, wordExpression, type WordField } from "./words.js";
 
 export type Query =
   | { kind: "near"; position: LonLat }
@@ -29,10 +31,12 @@ export interface Found {
   title: string;
   hits: { anchor: Anchor; distanceM?: number | undefined; localized?: LocalizedAnchor }[];
   note?: string | undefined;
-  /** The listing did not reach its end. */
-  isPartial?: boolean;
+  /** How many anchors match. */
+  total?: number | undefined;
+  /** Positions that span all matches, if `hits` are only some. */
+  extent?: LonLat[];
   /** What the map should be narrowed to. */
-  filter?: FilterQuery;
+  filter?: FilterQuery | undefined;
   /** The local space that was asked for, or that of the first hit. */
   space?: { number: number; anchors: Anchor[]; isPartial: boolean };
   /** `misses` say why it shows no anchor. An `id` is empty if the reason is not about one anchor. */
@@ -57,6 +61,8 @@ const OTHER_PROPERTIES_MAX = 6;
 const SAMPLED_MAX = 500;
 /** Pages may be empty where few anchors pass a filter. */
 const PAGES_MAX = 5;
+/** How an expression begins. With any other comparison too, the node then says what is wrong. */
+const EXPRESSION = /^(NOT\b|[(\s])*(properties\.|tags\s*:|(alias|creator|quality|(create|update|expire)_time)\s*(=|:\s*\*)|[\w.-]+\s*(!=|[<>]))/;
 
 /** Throws an error that says what is wrong with `text`. */
 export function parseQuery(text: string): Query {
@@ -68,6 +74,7 @@ export function parseQuery(text: string): Query {
     return { kind: "near", position: [Number(lon), Number(lat)] };
   }
   if (/^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i.test(text)) return { kind: "id", id: text.toLowerCase() };
+  if (EXPRESSION.test(text)) return { kind: "filter", filter: { expression: text }, text };
   if (text.startsWith("alias:")) return { kind: "id", id: text };
   if (text.startsWith("space:")) {
     if (!/^space:\s*\d{1,9}$/.test(text)) throw new Error("write a local space by its number, such as space:7");
@@ -90,6 +97,7 @@ function withTag(tag: string): FilterQuery {
 /** `filter` is the map's, and narrows a search for the nearest anchors or by a photo. */
 export async function search(account: Credential, query: Query, filter: Filter, signal: AbortSignal): Promise<Found> {
   const found = await hitsOf(account, query, filter, signal);
+  signal.throwIfAborted();
   // A photo that shows nothing leaves the plan open.
   const number = localOf(found.hits[0]?.anchor)?.space ?? (query.kind === "photo" ? query.view?.space : undefined);
   return found.space || number === undefined ? found : { ...found, space: await readSpace(account, number, signal) };
@@ -113,10 +121,11 @@ async function hitsOf(account: Credential, query: Query, filter: Filter, signal:
     }
     case "space": {
       const space = await readSpace(account, query.space, signal);
-      return { ...listed(`In local space ${query.space}`, space), space };
+      const found = { ...listed(`In local space ${query.space}`, space), space };
+      return space.isPartial ? withTotal(found, count(account, { space: { kind: { case: "local", value: query.space } } }, signal)) : found;
     }
     case "filter":
-      return { ...listed(`With ${query.text}`, await list(account, { filter: query.filter }, LISTED_MAX, signal)), filter: query };
+      return byFilter(account, query, signal);
     case "word":
       return byWord(account, query.text, signal);
     case "photo":
@@ -124,31 +133,75 @@ async function hitsOf(account: Credential, query: Query, filter: Filter, signal:
   }
 }
 
+/** Unset if there is no such anchor. */
+export async function readAnchor(account: Credential, id: string, signal: AbortSignal): Promise<Anchor | undefined> {
+  try {
+    return (await account.client(AnchorService).getAnchor({ id }, within(signal))).anchor;
+  } catch (error) {
+    if (codeOf(error) === "not_found") return undefined;
+    throw error;
+  }
+}
+
+/** The first matches. If there are more, also how many and where. */
+async function byFilter(account: Credential, query: FilterQuery, signal: AbortSignal): Promise<Found> {
+  const { filter, text } = query;
+  const found = { ...listed(`With ${text}`, await list(account, { filter }, LISTED_MAX, signal)), filter: query };
+  if (found.total !== undefined) return found;
+  const [counted, extent] = await Promise.all([
+    withTotal(found, count(account, { filter }, signal)), readExtent(account, filter, signal).catch(() => []),
+  ]);
+  return { ...counted, extent };
+}
+
+async function withTotal(found: Found, counting: Promise<{ total: number }>): Promise<Found> {
+  try {
+    return { ...found, total: (await counting).total };
+  } catch (error) {
+    return { ...found, note: `${found.note ?? ""} There may be more. ${explain(error)}` };
+  }
+}
+
 /** Tries a word as an alias, a name and a tag. If it is none of them, as the value of other properties. */
 async function byWord(account: Credential, word: string, signal: AbortSignal): Promise<Found> {
-  const tag = withTag(word);
-  const withValue = (name: string): Promise<Listing> => list(account, { filter: { properties: { [name]: word } } }, LISTED_MAX, signal);
-  const none: Listing = { anchors: [], isPartial: false };
-  const [aliased, named, tagged] = await Promise.all([
-    // Most words are no alias. Any other failure ends the listings too.
-    account.client(AnchorService).getAnchor({ id: `alias:${word}` }, within(signal)).then((it) => it.anchor, () => undefined),
-    withValue("name"),
-    new TextEncoder().encode(word).length <= TAG_BYTES_MAX ? list(account, { filter: tag.filter }, LISTED_MAX, signal) : none,
-  ]);
-  const byId = new Map([...(aliased ? [aliased] : []), ...named.anchors, ...tagged.anchors].map((it) => [it.id, it]));
-  if (byId.size > 0) {
-    if (!aliased && named.anchors.length === 0) return { ...listed(`With ${tag.text}`, tagged), filter: tag };
-    const isPartial = [named, tagged].some((it) => it.isPartial && it.anchors.length > 0);
-    return listed(`With the alias, name or tag ${word}`, { anchors: [...byId.values()], isPartial });
-  }
+  const find = async (fields: WordField[]): Promise<Found | undefined> => {
+    const found = await inFields(account, word, fields, signal);
+    if (!found || found.total === 0) return undefined;
+    const matched = fields.filter((field) => found.hits.some((it) => hasWord(it.anchor, field, word)));
+    const isAll = found.total === found.hits.length;
+    // A few named anchors are shown among their neighbors.
+    const filter = isAll && !matched.includes("tag") ? undefined : found.filter;
+    return isAll ? { ...found, filter, title: `With ${matched.map((it) => asSearch(it, word)).join(" or ")}` } : found;
+  };
+  const named = await find(["alias", { property: "name" }, "tag"]);
+  if (named) return named;
   const sample = await list(account, { filter: {} }, SAMPLED_MAX, signal);
   const names = [...new Set(sample.anchors.flatMap((it) => Object.keys(it.properties)))].filter((it) => it !== "name");
-  for (const name of names.slice(0, OTHER_PROPERTIES_MAX)) {
-    const listing = await withValue(name);
-    if (listing.anchors.length > 0) return listed(`With ${name}=${word}`, listing);
+  const others = names.slice(0, OTHER_PROPERTIES_MAX).map((property) => ({ property }));
+  const note = "The whole text must match. For a property, write key=value.";
+  return await find(others) ?? { title: `With the alias, name or tag ${word}`, hits: [], note };
+}
+
+/** By one expression. Before an upgrade is finalized, by the first field that has the exact word. */
+async function inFields(account: Credential, word: string, fields: WordField[], signal: AbortSignal): Promise<Found | undefined> {
+  const by = (filter: Filter): Promise<Found> => byFilter(account, { kind: "filter", filter, text: word }, signal);
+  const expression = wordExpression(word, fields);
+  try {
+    if (expression) return await by({ expression });
+  } catch (error) {
+    if (codeOf(error) !== "failed_precondition") throw error;
   }
-  const searched = named.isPartial || tagged.isPartial ? "Only the first anchors were searched. " : "";
-  return { title: `With the alias, name or tag ${word}`, hits: [], note: `${searched}The whole text must match, with its case. For a property, write key=value.` };
+  for (const field of fields) {
+    if (field === "alias") {
+      // Most words are no alias. Any other failure ends the listings too.
+      const anchor = await readAnchor(account, `alias:${word}`, signal).catch(() => undefined);
+      if (anchor) return listed(word, { anchors: [anchor], isPartial: false });
+    } else if (field !== "tag" || new TextEncoder().encode(word).length <= TAG_BYTES_MAX) {
+      const found = await by(field === "tag" ? { tagsAll: [word] } : { properties: { [field.property]: word } });
+      if (found.total !== 0) return found;
+    }
+  }
+  return undefined;
 }
 
 async function readSpace(account: Credential, number: number, signal: AbortSignal): Promise<Listing & { number: number }> {
@@ -194,5 +247,6 @@ export async function list(
 function listed(title: string, listing: Listing): Found {
   const hits = listing.anchors.slice(0, LISTED_MAX).map((anchor) => ({ anchor }));
   const isPartial = listing.isPartial || hits.length < listing.anchors.length;
-  return { title, hits, isPartial, note: isPartial ? `These are the first ${hits.length} by id. There may be more.` : undefined };
+  const total = listing.isPartial ? undefined : listing.anchors.length;
+  return { title, hits, total, note: isPartial ? `These are the first ${hits.length} by id.` : undefined };
 }

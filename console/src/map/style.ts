@@ -11,14 +11,14 @@ const FONT = ["Inter", "Segoe UI", "Helvetica Neue", "Arial", "sans-serif"];
 const EMPTY = { type: "FeatureCollection", features: [] } as const satisfies GeoJSON.FeatureCollection;
 
 /** Anchors that are nearer to each other are drawn as a group. */
-export const CLUSTER_PX = 28;
+export const CLUSTER_PX = 22;
 
 /** Sources that the page fills. */
-export type SourceName = "land" | "areas" | "borders" | "labels" | "full" | "anchors" | "results" | "pulses";
+export type SourceName = "land" | "areas" | "borders" | "labels" | "anchors" | "results" | "pulses";
 
 export function styleOf(theme: Theme): StyleSpecification {
   const source = { type: "geojson", data: EMPTY } as const;
-  const clusterProperties = { count: ["+", ["get", "count"]], more: ["max", ["get", "more"]] };
+  const clusterProperties = { count: ["+", ["get", "count"]], isMatch: ["any", ["get", "isMatch"]] };
   return {
     version: 8,
     sources: {
@@ -26,7 +26,6 @@ export function styleOf(theme: Theme): StyleSpecification {
       areas: { ...source, maxzoom: 22, tolerance: 0 },
       borders: { ...source, maxzoom: 22, tolerance: 0 },
       labels: source,
-      full: { ...source, maxzoom: 22 },
       anchors: { ...source, maxzoom: 22, cluster: true, clusterRadius: CLUSTER_PX, clusterMaxZoom: 21, clusterProperties },
       results: { ...source, maxzoom: 22 },
       pulses: { ...source, maxzoom: 22 },
@@ -35,20 +34,9 @@ export function styleOf(theme: Theme): StyleSpecification {
   };
 }
 
-/** The pattern of a tile that holds more anchors than were read: gray dots, which suit both themes. */
-export function stipple(): { width: number; height: number; data: Uint8Array } {
-  const side = 16;
-  const data = new Uint8Array(side * side * 4);
-  for (let at = 0; at < side * side; at++) {
-    const [x, y] = [at % side, Math.floor(at / side)];
-    const away = Math.min(Math.hypot(x - 3.5, y - 3.5), Math.hypot(x - 11.5, y - 11.5));
-    data.set([116, 131, 154, 105 * Math.max(0, Math.min(1, 2.3 - away))], at * 4);
-  }
-  return { width: side, height: side, data };
-}
-
 export function layersOf(theme: Theme): LayerSpecification[] {
-  const { water, land, coast, ink, paper } = PALETTES[theme];
+  const { water, land, coast, paper } = PALETTES[theme];
+  const muted = theme === "dark" ? "#7d8ca3" : "#74839a";
   // The outlines are exact to a few kilometers. Close up they would put anchors into the sea.
   const fading: ExpressionSpecification = ["interpolate", ["linear"], ["zoom"], 8, 1, 10, 0];
   return [
@@ -62,26 +50,26 @@ export function layersOf(theme: Theme): LayerSpecification[] {
       paint: { "line-color": coast, "line-width": 0.6, "line-opacity": fading },
     },
     {
+      // Only the shards without a leader.
       id: "areas", type: "fill", source: "areas",
       paint: {
-        "fill-color": ["to-color", ["coalesce", ["feature-state", "color"], coast]],
+        "fill-color": "#e03131",
         // Of the whole layer: the cells' outlines overlap, and so close the hairline gaps between cells.
         "fill-layer-opacity": ["interpolate", ["linear"], ["zoom"], 4, 0.17, 10, 0.08],
       },
     },
-    { id: "full", type: "fill", source: "full", paint: { "fill-pattern": "stipple", "fill-antialias": false } },
     {
       id: "borders", type: "line", source: "borders", layout: { "line-cap": "square" },
-      paint: { "line-color": theme === "dark" ? "#7d8ca3" : "#74839a", "line-width": 1 },
+      paint: { "line-color": muted, "line-width": 0.8 },
     },
     {
       id: "labels", type: "symbol", source: "labels",
       layout: {
-        "text-field": ["get", "text"], "text-font": FONT, "text-size": 12, "text-max-width": 20,
+        "text-field": ["get", "text"], "text-font": FONT, "text-size": 11, "text-max-width": 20,
         "text-variable-anchor": ["center", "top", "bottom", "left", "right", "top-left", "bottom-right", "top-right", "bottom-left"],
         "text-radial-offset": 2.2, "text-justify": "center",
       },
-      paint: { "text-color": ink, "text-halo-color": paper, "text-halo-width": 1.5 },
+      paint: { "text-color": muted, "text-halo-color": paper, "text-halo-width": 1.5 },
     },
     ...anchorLayers(theme),
   ];
@@ -90,12 +78,12 @@ export function layersOf(theme: Theme): LayerSpecification[] {
 function anchorLayers(theme: Theme): LayerSpecification[] {
   const { ink, paper, accent } = PALETTES[theme];
   const isGroup: ExpressionSpecification = [">", ["get", "count"], 1];
-  const hasMore: ExpressionSpecification = ["==", ["get", "more"], 1];
+  const color: ExpressionSpecification = ["case", ["get", "isMatch"], accent, ink];
   const ring = { "circle-opacity": 0, "circle-stroke-color": accent };
   return [
     {
       id: "anchors", type: "circle", source: "anchors", filter: ["!", isGroup],
-      paint: { "circle-radius": 4, "circle-color": ink, "circle-stroke-color": paper, "circle-stroke-width": 1.5 },
+      paint: { "circle-radius": 4, "circle-color": color, "circle-stroke-color": paper, "circle-stroke-width": 1.5 },
     },
     {
       id: "results", type: "circle", source: "results",
@@ -109,20 +97,18 @@ function anchorLayers(theme: Theme): LayerSpecification[] {
     {
       id: "groups", type: "circle", source: "anchors", filter: isGroup,
       paint: {
-        "circle-radius": ["case", hasMore, 18, ["step", ["get", "count"], 9, 10, 12, 100, 15]],
-        "circle-color": ["case", hasMore, ink, paper],
-        "circle-stroke-color": ["case", hasMore, paper, ink],
-        "circle-stroke-width": 1.2,
+        "circle-radius": ["step", ["get", "count"], 9, 10, 11, 100, 14, 1000, 18, 10_000, 21, 100_000, 24, 1_000_000, 29],
+        "circle-color": paper, "circle-stroke-color": color, "circle-stroke-width": 1.2,
       },
     },
     {
       // Upper layers are placed first, so names and shards' labels avoid the counts. A single anchor has an invisible one.
       id: "counts", type: "symbol", source: "anchors",
       layout: {
-        "text-field": ["concat", ["get", "count"], ["case", hasMore, "+", ""]],
+        "text-field": ["number-format", ["get", "count"], { locale: "en-US" }],
         "text-font": FONT, "text-size": 11, "text-allow-overlap": true, "text-padding": 3,
       },
-      paint: { "text-color": ["case", hasMore, paper, ink], "text-opacity": ["case", isGroup, 1, 0] },
+      paint: { "text-color": color, "text-opacity": ["case", isGroup, 1, 0] },
     },
     { id: "pulses", type: "circle", source: "pulses", paint: { ...ring, "circle-radius": 22, "circle-stroke-width": 2 } },
     {

@@ -1,6 +1,6 @@
-// Cuts a view of the map into a bounded number of Web Mercator squares, which are queried one by one.
+// Cuts a view of the map into a bounded number of Web Mercator squares, in which anchors are counted.
 
-import type { LonLat } from "./cells.js";
+import { lonNear, type LonLat } from "./cells.js";
 
 /** In degrees. `west` is less than `east`; either may lie beyond ±180. */
 export interface Bounds {
@@ -10,20 +10,16 @@ export interface Bounds {
   north: number;
 }
 
-export interface Tile extends Bounds {
-  key: string;
-}
-
 export interface Grid {
-  /** From the middle of the view outwards. */
-  tiles: Tile[];
+  zoom: number;
   /** All tiles together. `east` is less than `west` if they cross the antimeridian. */
   bounds: Bounds;
-  keyAt: (position: LonLat) => string;
 }
 
 export const LATITUDE_MAX = 85.0511287798066;
-export const TILES_MAX = 64;
+export const TILES_MAX = 4096;
+/** The finest zoom of `CountAnchors`. */
+export const TILE_ZOOM_MAX = 24;
 
 /** 0 at the northern edge of the map, 1 at the southern. */
 export function mercatorY(lat: number): number {
@@ -33,7 +29,7 @@ export function mercatorY(lat: number): number {
 
 /** The finest grid that covers `view` with at most `TILES_MAX` tiles. */
 export function gridOf(view: Bounds): Grid {
-  for (let level = 26; ; level--) {
+  for (let level = TILE_ZOOM_MAX; ; level--) {
     const side = 2 ** level;
     const column = (lon: number): number => Math.floor(((lon + 180) / 360) * side);
     const row = (lat: number): number => Math.max(0, Math.min(side - 1, Math.floor(mercatorY(lat) * side)));
@@ -46,16 +42,15 @@ export function gridOf(view: Bounds): Grid {
     const lat = (y: number): number => (
       y === 0 ? 90 : y === side ? -90 : (Math.atan(Math.sinh(Math.PI * (1 - (2 * y) / side))) * 180) / Math.PI
     );
-    const key = (x: number, y: number): string => `${level}/${wrap(x)}/${y}`;
-    const offCenter = ([x, y]: [number, number]): number => Math.hypot(x + 0.5 - columns / 2, y + 0.5 - rows / 2);
-    const tiles = Array.from({ length: columns * rows }, (_, at): [number, number] => [at % columns, Math.floor(at / columns)])
-      .sort((a, b) => offCenter(a) - offCenter(b))
-      .map(([dx, dy]) => {
-        const [x, y] = [wrap(left + dx), top + dy];
-        return { key: key(x, y), west: lon(x), east: lon(x + 1), north: lat(y), south: lat(y + 1) };
-      });
     const [west, east] = columns === side ? [-180, 180] : [lon(wrap(left)), lon(wrap(left + columns - 1) + 1)];
-    const bounds = { west, east, north: lat(top), south: lat(top + rows) };
-    return { tiles, bounds, keyAt: (position) => key(column(position[0]), row(position[1])) };
+    return { zoom: level, bounds: { west, east, north: lat(top), south: lat(top + rows) } };
   }
+}
+
+/** Around one position or more. It crosses the antimeridian only if that keeps it to half of the Earth. */
+export function boundsAround(positions: LonLat[]): Bounds {
+  const near = positions.map(([lon]) => lonNear(lon, positions[0]?.[0] ?? 0));
+  const lons = Math.max(...near) - Math.min(...near) < 180 ? near : positions.map(([lon]) => lon);
+  const lats = positions.map(([, lat]) => Math.max(-LATITUDE_MAX, Math.min(LATITUDE_MAX, lat)));
+  return { west: Math.min(...lons), south: Math.min(...lats), east: Math.max(...lons), north: Math.max(...lats) };
 }

@@ -1,27 +1,25 @@
 // Keeps the anchors of one view of the map loaded and current.
 //
-// Each tile is one `Locate` with a limit, so a view costs at most TILES_MAX * TILE_ANCHORS_MAX anchors
-// however large the account is. One `Watch` covers all tiles, and an event marks its tile for reloading.
-// Every tile is read after the watch has started, so no change is missed and no resume token is needed.
+// One `CountAnchors` gives the view's tiles. If they hold few anchors, one `Locate` reads those. An event of the view's
+// `Watch` marks it for reloading. It is read after the watch has started, so no change is missed and no resume token is needed.
 
 import type { MessageInitShape } from "@bufbuild/protobuf";
-import type { Anchor, FilterSchema, RegionSchema } from "../../gen/anchorhold/v1/anchor_pb.js";
+import type { FilterSchema } from "../../gen/anchorhold/v1/anchor_pb.js";
 import { Consistency } from "../../gen/anchorhold/v1/common_pb.js";
 import { LocateService } from "../../gen/anchorhold/v1/locate_service_pb.js";
-import { type WatchEvent, WatchEventType, WatchService } from "../../gen/anchorhold/v1/watch_service_pb.js";
+import { type WatchEvent, WatchService } from "../../gen/anchorhold/v1/watch_service_pb.js";
 import { codeOf, type Credential, explain, isAborted, type Session, sleep, within } from "../api.js";
-import { positionOf } from "./anchors.js";
-import type { Bounds, Grid, Tile } from "./tiles.js";
+import { positionOf, titleOf } from "./anchors.js";
+import { count, type Marker, regionOf } from "./counts.js";
+import type { Grid } from "./tiles.js";
 
 export type Filter = MessageInitShape<typeof FilterSchema>;
 
-export interface LoadedTile {
-  tile: Tile;
-  anchors: Anchor[];
-  /** The tile holds more than `anchors`. */
-  hasMore: boolean;
-  /** A shard did not answer. */
-  isIncomplete: boolean;
+export interface Contents {
+  markers: Marker[];
+  total: number;
+  /** Why the view may hold more than `total`. */
+  gap?: string | undefined;
 }
 
 /** `busy`: changes come faster than a page should read them, so the view is reloaded at intervals. */
@@ -29,25 +27,27 @@ export type Liveness = "connecting" | "live" | "busy" | "interrupted";
 
 export interface ViewportListener {
   onChange: () => void;
+  /** A watch has started. Changes before it have no events. */
+  onLive: () => void;
   onEvents: (events: WatchEvent[]) => void;
 }
 
-export const TILE_ANCHORS_MAX = 100;
-/** A browser opens six connections to a host over HTTP/1.1. The watch and the polls need some. */
-const PARALLEL_CALLS = 3;
+/** Up to so many anchors are drawn one by one, with their names. */
+const NAMED_MAX = 500;
 const RELOAD_PAUSE_MS = 250;
 const RETRY_PAUSE_MS = 2000;
-/** How long the tiles wait for the watch to start. */
+/** How long the first read waits for the watch to start. */
 const WATCH_WAIT_MS = 1000;
 const EVENTS_PER_SECOND_MAX = 1000;
 const BUSY_PAUSE_MS = 5000;
 
 export class Viewport {
-  readonly loaded = new Map<string, LoadedTile>();
+  /** Unset until the view is read. */
+  contents: Contents | undefined;
   liveness: Liveness = "connecting";
-  /** Why the last round of reads failed. */
+  /** Why the last read failed. */
   problem: string | undefined;
-  private readonly stale = new Set<string>();
+  private isStale = true;
   private readonly stopping = new AbortController();
   private readonly signal: AbortSignal;
   private wake = (): void => undefined;
@@ -60,7 +60,6 @@ export class Viewport {
     private readonly listener: ViewportListener,
   ) {
     this.signal = AbortSignal.any([session.signal, this.stopping.signal]);
-    this.markAllStale();
     void this.keepWatching();
     void this.keepLoading();
   }
@@ -69,12 +68,8 @@ export class Viewport {
     this.stopping.abort();
   }
 
-  get isLoading(): boolean {
-    return this.loaded.size < this.grid.tiles.length;
-  }
-
-  private markAllStale(): void {
-    for (const tile of this.grid.tiles) this.stale.add(tile.key);
+  private markStale(): void {
+    this.isStale = true;
     this.wake();
   }
 
@@ -82,19 +77,14 @@ export class Viewport {
     await Promise.race([this.woken(), sleep(WATCH_WAIT_MS, this.signal)]);
     this.signal.addEventListener("abort", () => this.wake());
     while (!isAborted(this.signal)) {
-      if (this.stale.size === 0) await this.woken();
-      // Tiles that were never read come first, or a rate limit could keep them out for good.
-      const queue = this.grid.tiles.filter((tile) => this.stale.has(tile.key))
-        .sort((a, b) => Number(this.loaded.has(a.key)) - Number(this.loaded.has(b.key)));
-      const failures = await Promise.all(Array.from({ length: PARALLEL_CALLS }, () => this.drain(queue)));
+      if (!this.isStale) await this.woken();
+      const start = performance.now();
+      const isWhole = await this.load();
       if (isAborted(this.signal)) return;
-      const failure = failures.find((it) => it !== undefined);
-      // A token's rate limit only slows the loading down.
-      const isFailed = failure !== undefined && codeOf(failure) !== "resource_exhausted";
-      this.problem = isFailed ? explain(failure) : undefined;
+      if (!isWhole) this.markStale();
       this.listener.onChange();
-      const isIncomplete = [...this.loaded.values()].some((it) => it.isIncomplete);
-      await sleep(isFailed || isIncomplete ? RETRY_PAUSE_MS : RELOAD_PAUSE_MS, this.signal);
+      // A costly view is reloaded less often.
+      await sleep(Math.max(isWhole ? RELOAD_PAUSE_MS : RETRY_PAUSE_MS, performance.now() - start), this.signal);
     }
   }
 
@@ -102,36 +92,43 @@ export class Viewport {
     return new Promise((resolve) => (this.wake = resolve));
   }
 
-  /** Loads tiles until the queue is empty or one fails. Returns the failure. */
-  private async drain(queue: Tile[]): Promise<unknown> {
-    for (let tile = queue.shift(); tile; tile = queue.shift()) {
-      // Before the read: an event during it must cause another one.
-      this.stale.delete(tile.key);
-      try {
-        const loaded = await this.read(tile);
-        this.loaded.set(tile.key, loaded);
-        if (loaded.isIncomplete) this.stale.add(tile.key);
-        this.listener.onChange();
-      } catch (error) {
-        this.stale.add(tile.key);
-        this.session.checkRefusal(this.account, error);
-        return error;
-      }
+  /** Returns whether all of the view was read. */
+  private async load(): Promise<boolean> {
+    // Before the read: an event during it must cause another one.
+    this.isStale = false;
+    try {
+      [this.contents, this.problem] = [await this.read(), undefined];
+      return !this.contents.gap;
+    } catch (error) {
+      this.session.checkRefusal(this.account, error);
+      // A token's rate limit only slows the loading down.
+      this.problem = codeOf(error) === "resource_exhausted" ? undefined : explain(error);
+      return false;
     }
-    return undefined;
   }
 
-  private async read(tile: Tile): Promise<LoadedTile> {
+  private async read(): Promise<Contents> {
     // A watch fails when a shard has no quorum. Any replica can still show what it holds.
-    const consistency = this.liveness === "interrupted" ? Consistency.LOCAL : Consistency.LINEARIZABLE;
-    const reply = await this.account.client(LocateService).locate({
-      criterion: { case: "region", value: regionOf(tile) },
-      filter: this.filter,
-      limit: TILE_ANCHORS_MAX,
-      read: { consistency },
-    }, within(this.signal));
-    const anchors = reply.anchors.flatMap(({ anchor }) => anchor ?? []);
-    return { tile, anchors, hasMore: reply.truncated, isIncomplete: reply.completeness?.complete === false };
+    const read = { consistency: this.liveness === "interrupted" ? Consistency.LOCAL : Consistency.LINEARIZABLE };
+    const [{ filter }, region] = [this, regionOf(this.grid.bounds)];
+    let whyUncounted = "Counting again…";
+    try {
+      const counted = await count(this.account, { region, filter, read, tileZoom: this.grid.zoom }, this.signal);
+      if (counted.total === 0 || counted.total > NAMED_MAX) return counted;
+    } catch (error) {
+      if (codeOf(error) === "resource_exhausted") throw error;
+      // A search also works before an upgrade is finalized, and without one of the shards.
+      whyUncounted = explain(error);
+    }
+    const { anchors, truncated, completeness } = await this.account.client(LocateService).locate(
+      { criterion: { case: "region", value: region }, filter, limit: 2 * NAMED_MAX, read }, within(this.signal),
+    );
+    const markers = anchors.flatMap(({ anchor }) => {
+      const position = positionOf(anchor);
+      return anchor && position ? [{ position, count: 1, title: titleOf(anchor) }] : [];
+    });
+    const gap = truncated ? `Only the first are shown: zoom in. ${whyUncounted}` : undefined;
+    return { markers, total: markers.length, gap: completeness?.complete === false ? "A shard does not answer" : gap };
   }
 
   private async keepWatching(): Promise<void> {
@@ -155,35 +152,17 @@ export class Viewport {
     for await (const response of this.account.client(WatchService).watch(request, { signal: this.signal })) {
       if (isFirst) {
         [isFirst, this.liveness] = [false, "live"];
-        this.markAllStale();
+        this.markStale();
+        this.listener.onLive();
         this.listener.onChange();
       }
       const now = Math.floor(performance.now() / 1000);
       [second, events] = [now, (now === second ? events : 0) + response.events.length];
       if (events > EVENTS_PER_SECOND_MAX) return "busy";
-      if (response.events.length > 0) this.apply(response.events);
+      if (response.events.length === 0) continue;
+      this.markStale();
+      this.listener.onEvents(response.events);
     }
     return "interrupted";
   }
-
-  private apply(events: WatchEvent[]): void {
-    const mark = (key: string): void => {
-      if (this.grid.tiles.some((tile) => tile.key === key)) this.stale.add(key);
-    };
-    // An update does not say where the anchor was before.
-    const updated = new Set(events.filter((it) => it.type === WatchEventType.UPDATED).map((it) => it.anchor?.id));
-    for (const [key, { anchors }] of this.loaded) if (anchors.some((it) => updated.has(it.id))) mark(key);
-    for (const { type, anchor } of events) {
-      const position = positionOf(anchor);
-      const key = position && this.grid.keyAt(position);
-      if (key && !(type === WatchEventType.CREATED && this.loaded.get(key)?.hasMore)) mark(key);
-    }
-    if (this.stale.size > 0) this.wake();
-    this.listener.onEvents(events);
-  }
-}
-
-function regionOf({ west, south, east, north }: Bounds): MessageInitShape<typeof RegionSchema> {
-  const value = { westDeg: west, southDeg: south, eastDeg: east, northDeg: north };
-  return { shape: { case: "geoRectangle", value } };
 }

@@ -1,0 +1,33 @@
+// Turns a searched word into an expression. Nodes compare text exactly, so it names the word's usual capitalizations.
+
+import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
+
+export type WordField = "alias" | "tag" | { property: string };
+
+const EXPRESSION_BYTES_MAX = 2048;
+
+function spellings(word: string): string[] {
+  const [lower, capitals] = [word.toLowerCase(), (text: string): string => text.toUpperCase()];
+  return [...new Set([word, lower, lower.replace(/^./u, capitals), lower.replace(/(?<=^|[\s-])./gu, capitals), capitals(word)])];
+}
+
+function quoted(text: string): string {
+  return `"${text.replace(/["\\]/g, "\\$&")}"`;
+}
+
+/** For up to six fields. Empty if there are none, or if it would be too long. */
+export function wordExpression(word: string, fields: WordField[]): string {
+  const tests = fields.map((it) => (it === "tag" ? "tags:" : it === "alias" ? "alias=" : `properties.${quoted(it.property)}=`));
+  const expression = tests.flatMap((test) => spellings(word).map((it) => test + quoted(it))).join(" OR ");
+  return new TextEncoder().encode(expression).length <= EXPRESSION_BYTES_MAX ? expression : "";
+}
+
+export function hasWord(anchor: Anchor, field: WordField, word: string): boolean {
+  const values = field === "tag" ? anchor.tags : [field === "alias" ? anchor.alias : anchor.properties[field.property]];
+  return spellings(word).some((it) => values.includes(it));
+}
+
+/** As the search box takes it. */
+export function asSearch(field: WordField, word: string): string {
+  return typeof field === "string" ? `${field}:${word}` : `${field.property}=${word}`;
+}
