@@ -129,6 +129,20 @@ impl ServiceGenerator for Services {
             "anchorhold.v1" => self.public_servers.generate(service, code),
             _ => self.servers.generate(service, code),
         }
+        add_default_body(code, "count_anchors");
+    }
+}
+
+/// Lets a method of a server's trait answer `UNIMPLEMENTED`, so that mocks from before that method still
+/// compile. tonic's own default stubs would change the types of the streaming methods.
+fn add_default_body(code: &mut String, method: &str) {
+    let declared = code.rfind(&format!("async fn {method}"));
+    let end = declared.and_then(|start| Some(start + code[start..].find([';', '{'])?));
+    if let Some(end) = end.filter(|end| code[*end..].starts_with(';')) {
+        code.replace_range(
+            end..=end,
+            "{ drop(request); Err(tonic::Status::unimplemented(\"not implemented\")) }",
+        );
     }
 }
 

@@ -252,7 +252,9 @@ impl Download {
             // Release 0.3.0 lists nothing for a token for known ids, and a scope may end within the radius.
             Some(Call::ListAnchors(request))
                 if GONE.contains(&reason)
-                    || [Reason::PermissionDenied, Reason::NotFinalized].contains(&reason) =>
+                    || reason == Reason::PermissionDenied
+                    || reason == Reason::NotFinalized
+                        && request.filter.as_ref().is_none_or(|it| it.expression.is_empty()) =>
             {
                 self.end_listing(cache, &request, now);
                 self.plan(cache, now);

@@ -225,7 +225,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("frames")] public List<Observation> Frames { get; set; } = new();
         /// <summary>The anchor in the tracking frame: where the user put it or, with `extend_anchor_id`, where it was resolved. Unset means the origin of the tracking frame.</summary>
         [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
-        /// <summary>An anchor, by id or alias, whose landmark map is to be extended: the response holds its landmarks and the new ones, both cut to a prefix if they exceed 1 MiB. Requires `tracking_from_anchor`, which must come from a trusted result: an error in it enters the map. Empty builds a new map.</summary>
+        /// <summary>An anchor, by id or alias, whose landmark map is to be extended: the response holds its landmarks and those that it lacks, both cut if they exceed 1 MiB. Requires `tracking_from_anchor`, which must come from a trusted result: an error in it enters the map. Empty builds a new map.</summary>
         [Preserve, JsonProperty("extendAnchorId")] public string ExtendAnchorId { get; set; } = "";
         /// <summary>How to read the map of `extend_anchor_id`.</summary>
         [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }

@@ -59,7 +59,7 @@ impl Shell {
         command
     }
 
-    fn run(&self, line: &[&str]) -> Output {
+    pub(crate) fn run(&self, line: &[&str]) -> Output {
         self.command(line).output().unwrap()
     }
 

@@ -339,13 +339,6 @@ impl AnchorService for Node {
         Err(Status::unimplemented("no test needs it"))
     }
 
-    async fn count_anchors(
-        &self,
-        _: Request<v1::CountAnchorsRequest>,
-    ) -> Result<Response<v1::CountAnchorsResponse>, Status> {
-        Err(Status::unimplemented("no test needs it"))
-    }
-
     async fn batch_delete_anchors(
         &self,
         _: Request<v1::BatchDeleteAnchorsRequest>,

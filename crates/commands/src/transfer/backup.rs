@@ -15,7 +15,7 @@ use anchorhold_backup::{
     Access, BackupError, CreateOptions, Event, Existing, Location, MissingMaps, Observer, Point,
     PointOptions, RestoreOptions, Selection,
 };
-use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_client::{AdminClient, admin_v1, v1};
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::{AnchorRef, FilterSpec, time_from_wire};
 use clap::builder::BoolishValueParser;
@@ -198,10 +198,19 @@ async fn verify(format: Format, location: &Location, name: Option<&str>) -> anyh
     report::verified(format, &backup, increments)
 }
 
+/// A filter that no node gets, so the API's limits on its size do not apply.
+fn local_filter(filter: v1::Filter) -> Result<FilterSpec, Failure> {
+    let v1::Filter { properties, tags_all, tags_any, creator, linked_to, expression, .. } = filter;
+    let parsed =
+        FilterSpec::from_wire(Some(v1::Filter { linked_to, expression, ..Default::default() }))
+            .map_err(|error| Failure::new(Exit::Usage, format!("the filter's {error}"), ""))?;
+    let creator = Some(creator).filter(|creator| !creator.is_empty());
+    Ok(FilterSpec { properties, tags_all, tags_any, creator, ..parsed })
+}
+
 impl RestoreArgs {
     async fn run(self, context: &Context) -> anyhow::Result<()> {
-        let filter = FilterSpec::from_wire(Some(self.filter.to_wire()?))
-            .map_err(|error| Failure::new(Exit::Usage, format!("the filter's {error}"), ""))?;
+        let filter = local_filter(self.filter.to_wire()?)?;
         let (admin, location) = (context.admin()?, self.location.open(false).await?);
         let display = Display::default();
         let show = |event| display.show(event);

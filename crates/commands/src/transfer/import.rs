@@ -54,7 +54,7 @@ pub struct ImportArgs {
     #[arg(long)]
     keep_ids: bool,
     /// With --keep-ids, copy the export of another account: put this account's number into its ids and
-    /// links. Whoever knows an old id then knows the new one
+    /// links. Whoever knows an old id then knows the new one, and the other account's erasures do not apply
     #[arg(long, requires = "keep_ids")]
     renumber: bool,
     /// Change the anchors that have the rows' aliases, and create the others. What the file has no

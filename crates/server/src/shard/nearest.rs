@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anchorhold_consensus::Replica;
 use anchorhold_localization::Neighbor;
-use anchorhold_model::{Anchor, AnchorId, KeyRange, ShardState, Timestamp};
+use anchorhold_model::{Anchor, AnchorId, KeyRange, ShardState};
 use anchorhold_proto::query::{POSITION_ERROR_M, Prefilter};
 use anchorhold_storage::StateError;
 
@@ -24,6 +24,8 @@ const INDEX_BUILD_WAIT: Duration = Duration::from_millis(50);
 const SEARCHES_MAX: usize = 4;
 /// A search leaves the trees once summaries have ruled out so many more near anchors than it wants.
 const MISSES_MAX: usize = 256;
+/// A search for maps that reads so many rows in vain is a scan, and leaves the permits of resolves.
+const REJECTED_ROWS_MAX: usize = 256;
 
 impl Core {
     pub(super) async fn nearest(
@@ -34,7 +36,10 @@ impl Core {
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
         let (mut searches, mut room) = (0, None);
-        let mut effort = Effort { wanted: query.k, is_selective: query.is_selective() };
+        let is_of_resolve =
+            query.filter.feature_map_format.is_some() && query.distance_m_max.is_finite();
+        let mut effort =
+            Effort { wanted: query.k, is_selective: query.is_selective(), is_of_resolve };
         loop {
             // A search by a filter may take all of the time, but must begin soon: what keeps it
             // waiting here may be well elsewhere.
@@ -56,9 +61,7 @@ impl Core {
             // A filter may have to look at every record.
             if effort.is_selective && room.is_none() {
                 let account = query.keys.start.account();
-                let seeks_maps = query.filter.feature_map_format.is_some();
-                let permits =
-                    self.limiters.for_search(seeks_maps && query.distance_m_max.is_finite());
+                let permits = self.limiters.for_search(effort.is_of_resolve);
                 room = self.try_scan(permits, account);
                 if room.is_none() {
                     room = Some(self.wait_for_room(permits, account, &begin_by).await?);
@@ -80,6 +83,10 @@ impl Core {
             self.read_records(if reads_few { effort.wanted } else { usize::MAX }, &mut || {
                 found = search(replica, &index, query, effort, &mut sight, deadline);
             });
+            if matches!(found, Err(ShardError::Busy)) && std::mem::take(&mut effort.is_of_resolve) {
+                room = None;
+                continue;
+            }
             let found = found?;
             if searches < SEARCHES_MAX
                 && let Some(due) = sight.due
@@ -96,8 +103,7 @@ impl Core {
                 return Err(ShardError::Behind);
             };
             self.indexes.note_search(&index, frame_of(query));
-            let level = query.read.level;
-            let served = self.served(replica, &replica.state(), staleness, level);
+            let served = self.served(replica, &replica.state(), staleness, query.read.level);
             return Ok(ShardReply::Found { anchors, served });
         }
     }
@@ -131,6 +137,8 @@ struct Effort {
     wanted: usize,
     /// Whether each candidate's record is judged while the index is searched, however many that are.
     is_selective: bool,
+    /// Whether it has a permit for resolves. It then fails with `Busy` once it turns out to be a scan.
+    is_of_resolve: bool,
 }
 
 /// How a search ended.
@@ -149,7 +157,7 @@ fn search(
     replica: &Replica,
     index: &ShardIndex,
     query: &NearestQuery,
-    Effort { wanted, is_selective }: Effort,
+    Effort { wanted, is_selective, is_of_resolve }: Effort,
     sight: &mut Sight,
     deadline: &Deadline,
 ) -> Result<Searched, ShardError> {
@@ -158,6 +166,15 @@ fn search(
     // The index that a split's sides share for a moment does not hide what expires meanwhile.
     let looks_at_all = index.is_inheriting();
     let shard_time = sight.shard_time;
+    let mut rejected = 0;
+    let mut read = |id| {
+        let row = passing(replica, id, query).map_err(failed)?;
+        rejected += usize::from(row.is_none());
+        if is_of_resolve && REJECTED_ROWS_MAX < rejected {
+            return Err(ShardError::Busy);
+        }
+        Ok(row.filter(|anchor| anchor.is_visible(shard_time)))
+    };
     let view = index.view_for(frame_of(query), &query.filter);
     if query.horizontal.is_some() && !view.has_projections() {
         return Ok(Searched::Moved); // It was built just now, without them.
@@ -186,12 +203,11 @@ fn search(
             if !may_be_in_band() {
                 return false;
             }
-            let found = passing(replica, id, query);
-            match found.map(|found| found.filter(|anchor| anchor.is_visible(shard_time))) {
+            match read(id) {
                 Ok(Some(anchor)) => loaded.insert(id, anchor).is_none(),
                 Ok(None) => false,
                 Err(error) => {
-                    failure = Some(failed(error));
+                    failure = Some(error);
                     false
                 }
             }
@@ -204,7 +220,7 @@ fn search(
         let space = KeyRange::of_space(query.keys.start.account(), query.space);
         let ranges = [query.keys.intersect(&space)].into();
         let scan = CandidateScan { replica, summaries, filter, prefilter, ranges, deadline };
-        neighbors = nearest_candidates(scan, query, wanted, shard_time, &mut loaded)?;
+        neighbors = nearest_candidates(scan, query, wanted, &mut read, &mut loaded)?;
     }
     confirm(replica, query, wanted, (neighbors, loaded), sight)
 }
@@ -218,11 +234,10 @@ fn nearest_candidates(
     scan: CandidateScan<'_>,
     query: &NearestQuery,
     wanted: usize,
-    shard_time: Timestamp,
+    read: &mut impl FnMut(AnchorId) -> Result<Option<Arc<Anchor>>, ShardError>,
     loaded: &mut Passing,
 ) -> Result<Vec<Neighbor<AnchorId>>, ShardError> {
-    let (replica, deadline, is_horizontal) =
-        (scan.replica, scan.deadline, query.horizontal.is_some());
+    let (deadline, is_horizontal) = (scan.deadline, query.horizontal.is_some());
     let mut queue =
         scan.rank(&|queue, batch| queue.add_by_distance(batch, query.position, is_horizontal))?;
     let (mut nearest, mut reach_m) = (Vec::<Neighbor<AnchorId>>::new(), query.distance_m_max);
@@ -232,8 +247,7 @@ fn nearest_candidates(
         if deadline.has_passed() {
             return Err(ShardError::TimeUp);
         }
-        let row = passing(replica, id, query).map_err(failed)?;
-        let Some(anchor) = row.filter(|anchor| anchor.is_visible(shard_time)) else { continue };
+        let Some(anchor) = read(id)? else { continue };
         // One that has moved since keeps its summary's distance, by which `confirm` notices that.
         let distance_m = query.distance_m(&anchor).clamp(bound_m, bound_m + 2.0 * POSITION_ERROR_M);
         let at = nearest.partition_point(|it| (it.distance_m, it.item) < (distance_m, id));

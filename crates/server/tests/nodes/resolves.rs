@@ -34,6 +34,33 @@ async fn a_resolve_is_served_while_scans_hold_all_their_permits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_search_for_maps_that_rejects_many_rows_needs_a_permit_for_scans() {
+    let account = Account::start(1, 1, 32).await;
+    let (cluster, key) = (&account.cluster, &account.key);
+    let map = v1::FeatureMap { format: "mine".to_owned(), content: vec![1].into() };
+    for _ in 0..30 {
+        futures::future::join_all((0..10).map(|_| account.create(47.0, Some(map.clone())))).await;
+    }
+    let search = async |timeout_s| {
+        let mut request = crate::locate::near([47.0, 8.5, 400.0], 5);
+        if let Some(v1::locate_request::Criterion::NearPoint(near)) = &mut request.criterion {
+            near.radius_m = Some(100.0);
+        }
+        request.filter = Some(v1::Filter {
+            feature_map_format: "mine".to_owned(),
+            expression: "properties.priority > 99".to_owned(),
+            ..Default::default()
+        });
+        let mut request = tonic::Request::new(request);
+        request.set_timeout(std::time::Duration::from_secs(timeout_s));
+        cluster.locates(0, key).locate(request).await
+    };
+    search(60).await.unwrap();
+    let _held = hold_all_scans(cluster.nodes[0].as_ref().unwrap().core()).await;
+    search(1).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_resolve_log_says_who_found_what_and_why_not() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let path = file.path().to_owned();

@@ -54,8 +54,9 @@ async fn localize(
     call: Call,
     request: v1::LocalizeRequest,
 ) -> Result<v1::LocalizeResponse, Failure> {
+    let pending = resolve_record::Pending(Some(&call));
     let outcome = search(&call, request).await;
-    resolve_record::record(&call, outcome.as_ref());
+    pending.finish(outcome.as_ref());
     outcome
 }
 

@@ -1,6 +1,6 @@
 //! Records how each `Localize` ended: in the metrics, and in the resolve log if the node has one.
 
-use anchorhold_proto::{Failure, v1};
+use anchorhold_proto::{Failure, Reason, v1};
 use metrics::counter;
 use serde_json::{Value, json};
 
@@ -10,7 +10,26 @@ use crate::telemetry::name;
 /// Misses in one line, at most.
 const MISSES_MAX: usize = 5;
 
-pub(super) fn record(call: &Call, outcome: Result<&v1::LocalizeResponse, &Failure>) {
+/// A call under way. It is also recorded if it is dropped, because its client has given up.
+pub(super) struct Pending<'a>(pub(super) Option<&'a Call>);
+
+impl Pending<'_> {
+    pub(super) fn finish(mut self, outcome: Result<&v1::LocalizeResponse, &Failure>) {
+        if let Some(call) = self.0.take() {
+            record(call, outcome);
+        }
+    }
+}
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        if let Some(call) = self.0 {
+            record(call, Err(&Failure::new(Reason::DeadlineExceeded, "the client has given up")));
+        }
+    }
+}
+
+fn record(call: &Call, outcome: Result<&v1::LocalizeResponse, &Failure>) {
     if let Ok(response) = outcome {
         let result = if response.anchors.is_empty() { "not_found" } else { "found" };
         counter!(name::LOCALIZATIONS_TOTAL, "result" => result).increment(1);
