@@ -76,7 +76,7 @@ enum Command {
     /// Create short-lived tokens, and show what a key or token allows
     Token(token::TokenArgs),
     #[command(flatten)]
-    Data(anchorhold_commands::Command),
+    Data(Box<anchorhold_commands::Command>),
     /// Explain what the planner would do now, or run it on a simulated cluster
     Plan(plan::PlanArgs),
     /// Inject faults into a test cluster, and check that nothing was lost
@@ -182,7 +182,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Scheduler(args) => placement::scheduler(args).await,
         Command::Account(args) => account::run(args).await,
         Command::Token(args) => token::run(args).await,
-        Command::Data(command) => anchorhold_commands::run(command).await,
+        Command::Data(command) => anchorhold_commands::run(*command).await,
         Command::Plan(args) => plan::run(&args).await,
         Command::Chaos(args) => return chaos::run(args).await,
         Command::Debug(args) => debug::run(args).await,
