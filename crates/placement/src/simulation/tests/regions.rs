@@ -58,7 +58,7 @@ fn two_hundred_small_shards_are_paired_in_a_few_plans_and_switch_over_in_groups_
         (plans, simulation.moved_bytes() - moved)
     };
     // Each region's 200 shards get learners; the first region's are switched over and back.
-    assert_eq!(plans_for(0, "missing_learner").0, 400_usize.div_ceil(64));
+    assert_eq!(plans_for(0, "missing_learner").0, 400_usize.div_ceil(64 / 4 * 3));
     assert_eq!(plans_for(1, "misplaced_voter"), (200 / 8, 0));
     assert_eq!(plans_for(0, "misplaced_voter"), (200 / 8, 0));
 }
