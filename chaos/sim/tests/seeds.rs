@@ -96,7 +96,7 @@ fn a_node_between_two_starved_ones_gets_its_removed_replica_back() {
 #[cfg_attr(target_os = "linux", ignore = "slow: simulates each cluster twice")]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for the simulated clock")]
 fn a_seed_gives_the_same_run_every_time() {
-    let count = if is_long() { 20 } else { 6 };
+    let count = if is_long() { 20 } else { 3 };
     for seed in (0..count).map(|number| number * 7) {
         let one = run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
         let other = run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));

@@ -195,7 +195,7 @@ async fn all_nodes_agree_on_a_sick_disk_and_a_lost_zone_and_one_that_is_cut_off_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: waits for one fault after another"]
+#[ignore = "long: repeats the faults before finalizing"]
 async fn all_nodes_agree_on_a_sick_disk_and_a_lost_zone_before_finalizing() {
     check_a_sick_disk_a_partition_and_a_lost_zone(7).await;
 }

@@ -193,7 +193,7 @@ async fn more_night_frames_resolve_and_none_that_sift_resolves_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
+#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn an_old_map_gains_the_part_and_a_full_one_keeps_all_its_sift_landmarks() {
     let [weights, folder] = inputs();
     let (road, plain, cluster) = (Road::new(&folder), shared().await, start(&weights).await);
@@ -280,7 +280,7 @@ async fn check_among_many_maps(client: &Client, folder: &Path, id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
+#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn a_night_frame_is_found_at_any_roll_among_many_maps_and_through_any_node_with_the_weights()
 {
     let [weights, folder] = inputs();
