@@ -162,7 +162,7 @@ fn find_mutants(rare: bool) {
             Mutant::StalenessUnchecked => (0, &["staleness"]),
             // openraft finds no membership in the response to its change.
             Mutant::MembershipPlaceholder => (53, &["src/raft/api/management.rs"]),
-            Mutant::MapCountedTwice => (35, &["a loss that headroom accepted"]),
+            Mutant::MapCountedTwice => (165, &["a loss that headroom accepted"]),
             // The simulation has one region; the host tests of `consensus` find these.
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
             // The simulation runs one release.
