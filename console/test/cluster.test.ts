@@ -55,13 +55,15 @@ async function call(method: string, request: object): Promise<{ anchor: { id: st
 
 /** The meters from the selected anchor to each of these elements of the plan, to the right and up. The grid's numbers give the scale. */
 function offsetsOnPlan(selector: string): Promise<number[][]> {
-  return page.locator(`#plan ${selector}, #plan .selected`).evaluateAll((all) => {
+  // One call finds and measures them. Between the two of a locator, a new drawing may replace them, and then they have no size.
+  return page.evaluate((selectors) => {
     const [a, b] = document.querySelectorAll("#plan .grid text");
     const pixelsPerM = (Number(b?.getAttribute("x")) - Number(a?.getAttribute("x"))) / (Number(b?.textContent) - Number(a?.textContent));
-    const centers = all.map((it) => (it as SVGGraphicsElement).getBBox()).map(({ x, y, width, height }) => [x + width / 2, y + height / 2]);
+    const boxes = [...document.querySelectorAll<SVGGraphicsElement>(selectors)].map((it) => it.getBBox());
+    const centers = boxes.map(({ x, y, width, height }) => [x + width / 2, y + height / 2]);
     const [left = 0, top = 0] = centers.pop() ?? [];
     return centers.map(([x = 0, y = 0]) => [x - left, top - y].map((it) => Math.round((10 * it) / pixelsPerM) / 10));
-  });
+  }, `#plan ${selector}, #plan .selected`);
 }
 
 /** Compares the camera that the page names with the one that rendered the demo's first query. */
@@ -168,9 +170,9 @@ await step("a word finds an alias, a name or a value, and a link an anchor with 
     await shows(page, "#results dl", /Landmarks\s*120 ORB, 1 ALIKED/);
     await page.locator(`${view} .landmarks[d^="M"]`).waitFor({ state: "attached" });
     // The anchor's x, and so its wall, is north of it.
-    const [axis, wall] = await page.locator(`${view} .landmarks, ${view} .axes .x path`).evaluateAll((all) => (
-      all.map((it) => (it as SVGGraphicsElement).getBBox()).reverse().map(({ y, width, height }) => ({ y, width, height }))
-    ));
+    const [axis, wall] = await page.evaluate((selectors) => (
+      [...document.querySelectorAll<SVGGraphicsElement>(selectors)].map((it) => it.getBBox()).reverse().map(({ y, width, height }) => ({ y, width, height }))
+    ), `${view} .landmarks, ${view} .axes .x path`);
     assert.ok(axis && wall && axis.width < 1 && wall.y < axis.y && wall.height * 10 < wall.width, JSON.stringify([axis, wall]));
   }
   const link = await page.getByRole("link", { name: "Link to this anchor" }).getAttribute("href");
