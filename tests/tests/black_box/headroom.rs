@@ -5,7 +5,7 @@
 use std::process::Command;
 
 use anchorhold_chaos::driver::{DriverConfig, DriverKind, ProcessDriver};
-use anchorhold_cluster::Topology;
+use anchorhold_cluster::{HttpPort, Topology};
 use anchorhold_proto::{admin_v1, v1};
 use anchorhold_tests::binary;
 use anchorhold_tests::cluster::{channel, reserve_nodes};
@@ -16,9 +16,26 @@ use crate::feature_maps::map;
 
 const MAP_BYTES: usize = 800_000;
 const UNHEALTHY: i32 = 3;
+/// A little more than a scaled-down log keeps once it has been compacted.
+const LOG_BYTES_MAX: u64 = 16 << 20;
+
+/// A node compacts its log every 32 MiB or two seconds, which is not scaled down. So a fast writer
+/// would fill a small disk with the log's copies of the maps.
+async fn wait_for_short_logs(driver: &ProcessDriver) {
+    for node in driver.nodes() {
+        let port = HttpPort::new(node.http_address, None);
+        until("the log is compacted", || async {
+            match port.metrics().await.map(|it| it.sum("anchorhold_log_disk_bytes")) {
+                Ok(Some(bytes)) if bytes <= LOG_BYTES_MAX => Ok(()),
+                other => Err(other),
+            }
+        })
+        .await;
+    }
+}
 
 /// Each account has one shard, so that the shards are equally large.
-async fn store_maps(admin: &Rpc, shards: u32, maps: u64) {
+async fn store_maps(driver: &ProcessDriver, admin: &Rpc, shards: u32, maps: u64) {
     let mut accounts = Vec::new();
     for number in 0..shards {
         let request = admin_v1::CreateAccountRequest {
@@ -31,6 +48,7 @@ async fn store_maps(admin: &Rpc, shards: u32, maps: u64) {
         accounts.push(admin.with_key(&account.into_inner().api_key));
     }
     for (number, rpc) in (0..maps).zip(accounts.iter().cycle()) {
+        wait_for_short_logs(driver).await;
         let create_id = request_id();
         let created = until("an anchor", || rpc.create(geo_anchor(47.0, 8.0, 0.0), &create_id));
         let request = v1::SetFeatureMapRequest {
@@ -82,7 +100,7 @@ async fn check(disk_bytes: u64, shards: u32, maps: u64) {
     .await;
 
     let admin = Rpc::new(channel(driver.nodes()[0].client_address)).with_key(&access.admin_key);
-    store_maps(&admin, shards, maps).await;
+    store_maps(&driver, &admin, shards, maps).await;
 
     until("both commands name the bytes that are lacking", || async {
         let (zones, status) = (run("cluster headroom"), run("cluster status --check"));
