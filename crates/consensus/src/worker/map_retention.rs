@@ -8,8 +8,10 @@ use anchorhold_storage::{DiskState, GroupId};
 use tokio::time::Instant;
 
 use crate::format::keys::CATALOG_GROUP;
+use crate::health::Trouble;
 use crate::host::Host;
 use crate::state_machine::kept_maps::KeptMaps;
+use crate::state_machine::pending_splits::group_of;
 
 /// Why a node retains map files.
 #[derive(Clone, Copy)]
@@ -41,8 +43,19 @@ impl<'a> MapRetention<'a> {
             || seams.log.groups().into_iter().any(lacks_snapshot)
     }
 
+    /// Whether the catalog counts on this node as a voter of a shard of which it has no trace.
+    fn lacks_a_voter(self, catalog: &CatalogState) -> bool {
+        let host = self.0;
+        catalog.shards.values().any(|shard| {
+            shard.voters().any(|voter| voter.node_id == host.identity().node_id)
+                && host.replica(shard.shard_id).is_none()
+                && host.births().of(shard.shard_id).is_none()
+                && matches!(host.parts().seams.snapshots.card(group_of(shard)), Ok(None))
+        })
+    }
+
     /// Releases the kept files that have expired, or that this node must not keep.
-    pub(super) fn expire(self) {
+    pub fn expire(self) {
         let (host, kept, now) = (self.0, self.kept(), Instant::now());
         let catalog = host.catalog().borrow().clone();
         if catalog.nodes.is_empty() {
@@ -51,7 +64,8 @@ impl<'a> MapRetention<'a> {
         }
         // A replica that has lost a part of its log does not know its latest maps.
         let is_fenced = || host.replicas().iter().any(|replica| replica.fence().is_some());
-        let is_incomplete = kept.has_orphans() && (self.has_unopened_replica() || is_fenced());
+        let is_incomplete = kept.has_orphans()
+            && (self.has_unopened_replica() || is_fenced() || self.lacks_a_voter(&catalog));
         if is_incomplete {
             kept.keep_orphans(now);
         }
@@ -60,7 +74,9 @@ impl<'a> MapRetention<'a> {
         let is_leaving = own.is_some_and(|node| node.wish == Wish::Leave);
         let region = &host.registration().region;
         kept.expire(now, |shard| !is_leaving && may_keep(&catalog, shard, region));
-        if host.fitness_report().disk != DiskState::Normal {
+        // Under a quota the disk reports free space, and only the log finds none.
+        let health = host.fitness_report();
+        if health.disk != DiskState::Normal || health.troubles.contains(&Trouble::DiskFull) {
             kept.release_all();
         }
     }

@@ -87,7 +87,11 @@ fn node_status(
     capacity_bytes: u64,
 ) -> NodeStatus {
     use anchorhold_storage::DiskState as Stored;
-    let disk = report.map(|report| Stored::from_number(report.disk));
+    // Under a quota the disk reports free space, and only the log finds none.
+    let disk = report.map(|report| match report.troubles.contains(&Trouble::DiskFull) {
+        true => Stored::Full,
+        false => Stored::from_number(report.disk),
+    });
     NodeStatus {
         node_id: node.node_id,
         region: node.region.clone(),
@@ -180,6 +184,15 @@ mod tests {
         let view = cluster_view(&found, &found.catalog, &settings, &seen);
         let slow = view.nodes().filter(|(node, _)| node.has_slow_disk);
         assert_eq!(slow.map(|(node, _)| node.node_id).collect::<Vec<_>>(), [NodeId(2)]);
+    }
+
+    #[test]
+    fn a_disk_is_full_if_the_log_finds_no_space_on_it_as_under_a_quota() {
+        let (mut found, settings) = (survey(&[1, 2, 3]), PlacementSettings::default());
+        found.reports.get_mut(&NodeId(2)).unwrap().troubles.push(Trouble::DiskFull);
+        let view = cluster_view(&found, &found.catalog, &settings, &Seen::default());
+        let disks = Vec::from_iter(view.nodes().map(|(node, _)| node.disk));
+        assert_eq!(disks, [DiskState::Normal, DiskState::Full, DiskState::Normal]);
     }
 
     #[test]

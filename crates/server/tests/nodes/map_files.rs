@@ -9,6 +9,7 @@ use anchorhold_consensus::{LogPurge, MapPurge, MapRetention};
 use anchorhold_proto::{admin_v1, v1};
 use anchorhold_server::NodeConfig;
 use anchorhold_storage::DiskState;
+use anchorhold_testing::wait::LIVENESS_MAX;
 
 use crate::cluster::{Cluster, eventually, geo};
 use crate::healing::impatient;
@@ -172,6 +173,43 @@ async fn a_node_that_has_lost_its_log_fetches_no_map_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_lost_its_snapshots_and_its_state_fetches_no_map_again() {
     check_start_without(&["snapshots", "state"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_has_only_its_maps_left_keeps_them_until_it_is_rebuilt() {
+    let mut cluster = Cluster::start(3).await;
+    let key = cluster.account("app", 1).await;
+    store(&cluster, &key, 4, MAP_BYTES).await;
+    // After a split no node can create its replica again by itself.
+    let first = core(&cluster, 0);
+    let shard = *first.catalog().shards.keys().last().unwrap();
+    eventually("the shard is split", || async {
+        first.split_shard(shard, Some(1), None, &first.deadline(LIVENESS_MAX)).await.ok()
+    })
+    .await;
+    wait_for_voters(&cluster, 2, 2).await;
+    purge_logs(&cluster, 4).await;
+    let scheduler = Some(admin_v1::Scheduler { paused: true, ..Default::default() });
+    let pause = admin_v1::UpdateSchedulerRequest { scheduler };
+    cluster.placement(0).update_scheduler(pause).await.unwrap();
+    cluster.stop(2).await;
+    for folder in ["log", "snapshots", "state"] {
+        fs::remove_dir_all(cluster.dir(2).join(folder)).unwrap();
+    }
+    // At the second start the directory has a catalog again.
+    for _ in 0..2 {
+        cluster.restart(2).await;
+        eventually("the node has the catalog", || async {
+            (core(&cluster, 2).catalog().shards.len() == 2).then_some(())
+        })
+        .await;
+        MapRetention(&core(&cluster, 2).host).expire();
+        collect_garbage(&cluster, 2).await;
+        assert_eq!(map_files(&cluster, 2).len(), 4);
+        cluster.stop(2).await;
+    }
+    drop(first);
+    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
