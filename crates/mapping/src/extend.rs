@@ -4,9 +4,10 @@
 //! look-alikes expects both copies. So duplicates are left out. A new landmark beside a stored one, as
 //! in other light, gets no view direction, which keeps that test from counting both.
 
+mod align;
 mod overlap;
 
-use anchorhold_localization::{FeatureError, LandmarkMap};
+use anchorhold_localization::{FeatureError, LandmarkMap, PreparedMap};
 use nalgebra::Isometry3;
 
 use self::overlap::Overlap;
@@ -14,7 +15,8 @@ use self::overlap::Overlap;
 /// A map of at most `landmarks_max` landmarks of both maps, and how many of them are from `added`.
 ///
 /// `poses` are the [`Triangulated::poses`](crate::Triangulated::poses) of `added`. What `stored`
-/// already has is left out, so the count can be 0.
+/// already has is left out, so the count can be 0. If `stored` shows that `added` is a little out of
+/// place, that is corrected first.
 ///
 /// If not all fit, each map keeps a prefix of at least half of the room. The two are
 /// interleaved, so that a prefix of the result covers every visit when it is extended again.
@@ -27,7 +29,10 @@ pub fn extend_map(
     poses: &[Isometry3<f64>],
     landmarks_max: usize,
 ) -> Result<(LandmarkMap, usize), FeatureError> {
-    let overlap = Overlap::new(stored, added, poses);
+    let prepared = PreparedMap::new(stored.clone());
+    let aligned = align::aligned(&prepared, added, poses);
+    let (added, poses) = aligned.as_ref().map_or((added, poses), |(map, poses)| (map, poses));
+    let overlap = Overlap::new((stored, &prepared), added, poses);
     let new = overlap.new_landmarks();
     let room = landmarks_max.saturating_sub(stored.len()).max(landmarks_max / 2);
     let added_count = new.len().min(room);

@@ -42,7 +42,7 @@ pub(super) struct Overlap<'a> {
 
 impl<'a> Overlap<'a> {
     pub(super) fn new(
-        stored: &'a LandmarkMap,
+        (stored, prepared): (&'a LandmarkMap, &PreparedMap),
         visit: &'a LandmarkMap,
         poses: &[Isometry3<f64>],
     ) -> Self {
@@ -55,7 +55,7 @@ impl<'a> Overlap<'a> {
         };
         let cameras = (0..visit.len()).map(camera).collect();
         let overlap = Self { stored, visit, cameras, originals: Vec::new() };
-        Self { originals: overlap.find_originals(), ..overlap }
+        Self { originals: overlap.find_originals(prepared), ..overlap }
     }
 
     /// Whether the visit has a duplicate of each stored landmark.
@@ -115,15 +115,15 @@ impl<'a> Overlap<'a> {
         is_changed
     }
 
-    fn find_originals(&self) -> Vec<Option<usize>> {
-        let [stored, visit] = [self.stored, self.visit].map(|map| PreparedMap::new(map.clone()));
+    fn find_originals(&self, stored: &PreparedMap) -> Vec<Option<usize>> {
+        let visit = PreparedMap::new(self.visit.clone());
         let original = |landmark: usize| {
             let is_side_mapped = LazyCell::new(|| {
                 let near = self.within(self.stored, landmark, AROUND_DEG);
                 near.filter_map(|other| self.is_same_side(landmark, other)).max().unwrap_or(true)
             });
             self.within(self.stored, landmark, DUPLICATE_DEG_MAX).find(|&other| {
-                visit.unlikeness(landmark, &stored, other) < DUPLICATE_UNLIKENESS_MAX
+                visit.unlikeness(landmark, stored, other) < DUPLICATE_UNLIKENESS_MAX
                     && self.is_same_side(landmark, other).unwrap_or_else(|| *is_side_mapped)
             })
         };
@@ -160,6 +160,6 @@ impl<'a> Overlap<'a> {
     }
 }
 
-fn view_direction(map: &LandmarkMap, landmark: usize) -> Option<Vector3<f32>> {
+pub(super) fn view_direction(map: &LandmarkMap, landmark: usize) -> Option<Vector3<f32>> {
     Vector3::from(map.view_directions().get(landmark)?.map(f32::from)).try_normalize(0.0)
 }

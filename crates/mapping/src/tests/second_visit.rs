@@ -59,3 +59,20 @@ fn a_new_poster_on_a_mapped_wall_is_added() {
     let added = on_poster(&extended(first.clone(), &pass)) - on_poster(&first);
     assert!(50 < added && added == on_poster(&pass.map), "{added}");
 }
+
+#[test]
+fn a_pass_with_a_pose_that_is_a_little_off_is_corrected() {
+    let wall = Wall::new(1);
+    let first = visit(&wall, 0.0, &[-8.0, 0.0, 8.0]).map;
+    let before = [-35.0, 4.0, 30.0].map(|angle_deg| (angle_deg, inliers(&wall, &first, angle_deg)));
+    for (by_deg, off_m, turn_deg) in [(2.0, 0.1, 0.0), (2.0, 0.3, 3.0_f64), (30.0, 0.17, 0.0)] {
+        let error = Isometry3::new(Vector3::x() * off_m, Vector3::z() * turn_deg.to_radians());
+        let poses = [-8.0, 0.0, 8.0].map(|angle| orbit(angle + by_deg, 2.0));
+        let views = poses.map(|pose| view(error * pose, &features(&wall, &pose)));
+        let grown = extended(first.clone(), &triangulated(views.into()).unwrap());
+        for (angle_deg, before) in before {
+            let after = inliers(&wall, &grown, angle_deg);
+            assert!(9 * before <= 10 * after, "{off_m} m off, at {angle_deg}°: {before}, {after}");
+        }
+    }
+}
