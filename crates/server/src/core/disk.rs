@@ -48,7 +48,8 @@ pub struct Disk {
     state: Mutex<DiskState>,
     /// Held during a [`Self::probe`].
     pub(crate) probe_turn: Arc<tokio::sync::Mutex<()>>,
-    pub(crate) probes_begun: AtomicU64,
+    /// When the last one began.
+    pub(crate) probe_begun: Mutex<Option<Instant>>,
 }
 
 /// What a count of the data directory's files has found.
@@ -75,7 +76,7 @@ impl Disk {
             counted: Mutex::default(),
             state: Mutex::default(),
             probe_turn: Arc::default(),
-            probes_begun: AtomicU64::default(),
+            probe_begun: Mutex::default(),
             lacks_inodes: AtomicBool::default(),
         }
     }
@@ -117,7 +118,6 @@ impl Disk {
 
     /// Writes and syncs a small file. Only the time counts: a disk that refuses it has answered.
     pub(crate) fn probe(&self) {
-        self.probes_begun.fetch_add(1, Ordering::Relaxed);
         let path = self.dir.join("probe");
         if let Ok(file) = self.fs.create(&path, 1) {
             drop(file.write_at(&[1], 0).and_then(|()| file.sync_data()));

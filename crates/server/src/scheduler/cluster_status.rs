@@ -11,6 +11,7 @@ mod random_faults;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -124,7 +125,7 @@ impl Survey {
 
     /// Adds a shard to `loss` if no majority of its voters is available. A replica that its node has
     /// yet to create, as after a split, counts as available. One without a vote acknowledges a leader's
-    /// entries, but cannot help to elect one.
+    /// entries, but cannot help to elect one. Voters count together only if one of them reaches the others.
     fn add_quorum_loss(&self, shard: &ShardSurvey<'_>, loss: &mut QuorumLoss) {
         let is_missing = |node| {
             let replica = shard.replicas.get(&node);
@@ -132,8 +133,12 @@ impl Survey {
                 || replica
                     .is_some_and(|it| it.stopped || it.problem.is_some() && shard.leader.is_none())
         };
-        let voters = shard.descriptor.voters().map(|voter| voter.node_id);
-        loss.add(shard.descriptor.shard_id, voters, is_missing);
+        let voters = || shard.descriptor.voters().map(|voter| voter.node_id);
+        let available = || voters().filter(|node| !is_missing(*node));
+        let reached = |from| available().filter(|to| !self.links.is_cut(from, *to)).count();
+        let best = available().max_by_key(|node| (reached(*node), Reverse(*node)));
+        let is_cut_off = |node| best.is_some_and(|best| self.links.is_cut(best, node));
+        loss.add(shard.descriptor.shard_id, voters(), |node| is_missing(node) || is_cut_off(node));
     }
 
     /// Whether a shard can commit writes.

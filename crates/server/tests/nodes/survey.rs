@@ -42,7 +42,7 @@ async fn ask(cluster: &Cluster, at: usize) -> Result<Verdicts, String> {
         async { cluster.placement(at).get_headroom(admin_v1::GetHeadroomRequest {}).await },
         async { cluster.placement(at).explain_node(last).await },
     )
-    .unwrap();
+    .map_err(|error| format!("node {at} fails a call: {error}"))?;
     let (status, shards, nodes) =
         (status.into_inner(), shards.into_inner().shards, nodes.into_inner().nodes);
     let count = |is_meant: &dyn Fn(&admin_v1::Shard) -> bool| {
@@ -133,6 +133,7 @@ async fn beside_a_cut_link_all_nodes_name_the_same_degraded_shards() {
     let mut clusters = ClusterServiceClient::new(cluster.authorized(one, ADMIN_KEY));
     let status = clusters.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await.unwrap();
     assert!(!has(&status.get_ref().findings, Code::NodeSilent), "{status:?}");
+    assert_eq!(status.get_ref().health(), Health::Degraded, "{status:?}");
     for (latitude, longitude) in cluster.points_in_all_shards().into_values() {
         let create = v1::CreateAnchorRequest::from(geo(latitude, longitude, 0.0));
         cluster.anchors(third, &key).create_anchor(create).await.unwrap();

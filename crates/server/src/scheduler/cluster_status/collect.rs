@@ -36,6 +36,8 @@ struct Answers {
     settings: Option<BTreeMap<String, String>>,
     /// A node that reaches it, and may not pass requests on before format 8.
     reached_by: Option<NodeId>,
+    /// Whether it has answered no direct request, although it is not known to be silent.
+    is_only_relayed: bool,
 }
 
 impl Answers {
@@ -114,23 +116,28 @@ impl Collector<'_> {
             let relays = relays(&core.catalog(), core.place.node, node, &is_silent);
             routes.extend(relays.into_iter().map(Some));
         }
-        let mut tries = FuturesUnordered::new();
+        let (was_silent, mut tries) = (core.host.is_silent(node), FuturesUnordered::new());
         for via in routes {
             tries.push(async move {
-                if via.is_some() && !core.host.is_silent(node) {
+                if via.is_some() && !was_silent {
                     tokio::time::sleep(RELAY_DELAY).await;
                 }
-                self.by_route(node, via).await
+                (via, self.by_route(node, via).await)
             });
         }
         let (mut best, mut reached_by) = (Answers::default(), None);
-        while best.rank().contains(&false)
-            && let Some(answers) = tries.next().await
+        // No node reports a link that was cut a moment ago, so only the direct request shows that.
+        let mut is_direct_reached = was_silent.then_some(true);
+        while (best.rank().contains(&false) || is_direct_reached.is_none())
+            && let Some((via, answers)) = tries.next().await
         {
+            if via.is_none() {
+                is_direct_reached.get_or_insert(answers.report.is_some());
+            }
             reached_by = reached_by.max(answers.reached_by);
             best = std::cmp::max_by_key(best, answers, Answers::rank);
         }
-        Answers { reached_by, ..best }
+        Answers { reached_by, is_only_relayed: is_direct_reached == Some(false), ..best }
     }
 
     async fn by_route(&self, node: NodeId, via: Option<NodeId>) -> Answers {
@@ -182,7 +189,7 @@ impl Collector<'_> {
             } else {
                 None
             },
-            reached_by: None,
+            ..Answers::default()
         }
     }
 }
@@ -212,9 +219,10 @@ fn relays(
 
 /// Adds a node's other answers to a survey that has all reports.
 fn add(survey: &mut Survey, node: NodeId, answers: Answers) {
-    let Answers { links, delivery, is_disk_stalled, settings, reached_by, .. } = answers;
+    let Answers { links, delivery, is_disk_stalled, settings, reached_by, is_only_relayed, .. } =
+        answers;
     if let Some(report) = survey.poll.reports.get_mut(&node) {
-        if links.is_none() || delivery.is_none() || is_disk_stalled.is_none() {
+        if links.is_none() || delivery.is_none() || is_disk_stalled.is_none() || is_only_relayed {
             survey.links.unchecked.insert(node);
         }
         if is_disk_stalled == Some(true) && !report.troubles.contains(&Trouble::DiskStalled) {

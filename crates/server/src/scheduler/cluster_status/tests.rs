@@ -430,6 +430,18 @@ fn an_account_on_one_disk_of_several_is_named_with_the_cause() {
 }
 
 #[test]
+fn a_quorum_is_lost_if_the_voters_that_answer_do_not_reach_each_other() {
+    for (up, expected) in
+        [(&[1, 2, 3][..], Availability::Led(NodeId(1))), (&[1, 2], Availability::QuorumLost)]
+    {
+        let mut found = survey(up);
+        found.links.cut.insert((NodeId(1), NodeId(2)));
+        assert_eq!(found.availability(&found.shards()[0]), expected);
+        assert_eq!(found.codes().contains(&Code::QuorumLost), up.len() == 2);
+    }
+}
+
+#[test]
 fn a_view_is_partial_without_a_majority_or_with_an_old_catalog() {
     let is_partial = |found: &Survey| found.codes().contains(&Code::PartialView);
     assert!(is_partial(&survey(&[2])) && !is_partial(&survey(&[1, 2])));
