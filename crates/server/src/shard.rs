@@ -29,6 +29,7 @@ pub(crate) mod view;
 pub(crate) use self::read::{LIST_BYTES_MAX, millis, size};
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anchorhold_consensus::{MergeError, ProposeError, ReadError, Replica, SplitDone, SplitError};
 use anchorhold_model::{
@@ -45,6 +46,8 @@ use crate::protocol::{Level, Served, ShardCall, ShardError, ShardReply, ShardReq
 struct Routed {
     epoch: Epoch,
     range: KeyRange,
+    /// How long a follower waits for its leader, beside the deadline.
+    leader_wait_max: Duration,
 }
 
 impl Core {
@@ -58,7 +61,8 @@ impl Core {
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
         let replica = self.host.replica(call.shard).ok_or_else(|| self.absent(&call))?;
-        let routed = Routed { epoch: call.epoch, range: call.range };
+        let leader_wait_max = dispatch::leader_wait_max(&call.request, deadline.remaining());
+        let routed = Routed { epoch: call.epoch, range: call.range, leader_wait_max };
         self.check_epoch(&replica, &routed)?;
         if !matches!(call.request, ShardRequest::Merge(_)) {
             check_merging(&replica)?;
@@ -165,7 +169,7 @@ impl Core {
 
     /// Refuses what was routed by bounds that are not the replica's.
     fn check_epoch(&self, replica: &Replica, routed: &Routed) -> Result<(), ShardError> {
-        let Routed { epoch, range } = routed;
+        let Routed { epoch, range, .. } = routed;
         let current = replica.state().descriptor.epoch;
         if epoch.routes_to(current) {
             Ok(())
@@ -190,7 +194,7 @@ impl Core {
         &self,
         replica: &Arc<Replica>,
         commands: Vec<Command>,
-        Routed { epoch, range }: &Routed,
+        Routed { epoch, range, .. }: &Routed,
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
         let outcomes = match replica.propose(commands, deadline.remaining()).await {

@@ -25,6 +25,9 @@ pub(super) async fn serve(
         if let Some((index, until)) = core.indexes.shard(replica.shard_id()).zip(sight.due_until) {
             sight.due = index.first_expiry(&query.filter, sight.shard_time, until);
         }
+        if sight.due.is_some() && sight.may_tick {
+            return Ok((GroupCounts::default(), None));
+        }
         count(scan, &query, &grouping, sight)
     };
     let ((counts, next), served) =

@@ -456,6 +456,12 @@ fn try_time(request: &ShardRequest, is_slow: bool, left: Duration) -> Duration {
     }
 }
 
+/// How long a follower waits for its leader in a try of so much `time`. It may be cut off from it, so a try
+/// that has the call's whole deadline must leave time to ask another replica. Other tries do that already.
+pub(super) fn leader_wait_max(request: &ShardRequest, time: Duration) -> Duration {
+    if may_read_all(request) { share(time) } else { time }
+}
+
 fn is_large(commands: &[Command]) -> bool {
     SMALL_BYTES_MAX < commands.iter().map(|command| command.write.estimated_bytes()).sum()
 }
@@ -634,6 +640,14 @@ mod tests {
             try_time(&ShardRequest::Write { commands }, is_slow, Duration::from_secs(30)).as_secs()
         };
         assert_eq!([time(800_000, true), time(1_000, true), time(800_000, false)], [30, 2, 2]);
+    }
+
+    #[test]
+    fn a_follower_far_from_its_leader_has_half_of_the_deadline_of_a_read() {
+        let read = Read { level: Level::Linearizable, at_least: None };
+        let get = ShardRequest::Get { ids: Vec::new(), read };
+        let time = try_time(&get, true, Duration::from_secs(1));
+        assert_eq!(leader_wait_max(&get, time), Duration::from_millis(500));
     }
 
     #[test]

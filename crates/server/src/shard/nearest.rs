@@ -25,7 +25,7 @@ const SEARCHES_MAX: usize = 4;
 /// A search leaves the trees once summaries have ruled out so many more near anchors than it wants.
 const MISSES_MAX: usize = 256;
 /// A search for maps that reads so many rows in vain is a scan, and leaves the permits of resolves.
-const REJECTED_ROWS_MAX: usize = 256;
+pub(super) const REJECTED_ROWS_MAX: usize = 256;
 
 impl Core {
     pub(super) async fn nearest(

@@ -14,6 +14,7 @@ use anchorhold_consensus::Replica;
 use anchorhold_model::{Anchor, AnchorId, Key};
 
 use super::Routed;
+use super::nearest::REJECTED_ROWS_MAX;
 use super::read::{Sight, TICKS_MAX, failed, is_fresh};
 use crate::core::Core;
 use crate::deadline::Deadline;
@@ -31,12 +32,12 @@ pub(super) async fn search(
     deadline: &Deadline,
 ) -> Result<ShardReply, ShardError> {
     let (account, level) = (query.keys.start.account(), query.read.level);
-    let permits =
-        core.limiters.for_search(first.is_some() || query.filter.feature_map_format.is_some());
+    let mut is_of_resolve = first.is_some() || query.filter.feature_map_format.is_some();
     let (mut place, mut ticks) = (None, 0);
     loop {
         let view = core.view(replica, &query.read, routed, deadline).await?;
         let viewed = core.clock.monotonic();
+        let permits = core.limiters.for_search(is_of_resolve);
         place = place.or_else(|| core.try_scan(permits, account));
         if place.is_none() {
             place = Some(core.wait_for_room(permits, account, deadline).await?);
@@ -55,8 +56,9 @@ pub(super) async fn search(
         }
         let sight = core.sight(&view.shard, level);
         let terms = query.ids.iter().map(|id| term(id)).collect();
+        let (found, reads_left) = (Vec::new(), is_of_resolve.then_some(REJECTED_ROWS_MAX));
         let mut search =
-            Search { replica, query, first, terms, deadline, sight, found: Vec::new() };
+            Search { replica, query, first, terms, deadline, sight, found, reads_left };
         let mut result = Ok(());
         // Most shards have no match, and moving off the async thread costs more than this look.
         let is_empty =
@@ -68,6 +70,10 @@ pub(super) async fn search(
                     None => search.by_scan(),
                 };
             });
+        }
+        if matches!(result, Err(ShardError::Busy)) && std::mem::take(&mut is_of_resolve) {
+            place = None;
+            continue;
         }
         result?;
         let Search { sight, found: mut anchors, .. } = search;
@@ -90,6 +96,8 @@ struct Search<'a> {
     deadline: &'a Deadline,
     sight: Sight,
     found: Vec<RadioMatch>,
+    /// With a permit for resolves, how many more rows it may read in vain. It then fails with `Busy`.
+    reads_left: Option<usize>,
 }
 
 impl Search<'_> {
@@ -137,10 +145,14 @@ impl Search<'_> {
 
     fn read(&mut self, key: Key) -> Result<(), ShardError> {
         self.check_time()?;
+        let count = self.found.len();
         if let Ok(id) = AnchorId::from_key(key)
             && let Some(anchor) = self.replica.anchor(id).map_err(failed)?
         {
             self.consider(anchor);
+        }
+        if let Some(left) = self.reads_left.as_mut().filter(|_| count == self.found.len()) {
+            *left = left.checked_sub(1).ok_or(ShardError::Busy)?;
         }
         Ok(())
     }

@@ -54,6 +54,8 @@ pub(super) struct Sight {
     /// The earliest of them. A later one may be due in a moment only, and a tick for that is none for
     /// those that are due.
     pub(super) due: Option<Timestamp>,
+    /// Whether the read looks again after a tick if an expiry is due, and drops what it has seen now.
+    pub(super) may_tick: bool,
 }
 
 impl Sight {
@@ -266,11 +268,12 @@ impl Core {
                     index.reach(view.shard.revision, view.shard.shard_time, INDEX_WAIT).await;
                 }
             }
-            let mut sight = self.sight(&view.shard, read.level);
+            let mut sight =
+                Sight { may_tick: ticks < TICKS_MAX, ..self.sight(&view.shard, read.level) };
             let seen = look(&view, &mut sight)?;
             drop(taken);
             match sight.due {
-                Some(due) if ticks < TICKS_MAX => {
+                Some(due) if sight.may_tick => {
                     ticks += 1;
                     self.ask_for_tick(replica, due, deadline).await?;
                 }
@@ -288,10 +291,10 @@ impl Core {
         deadline: &Deadline,
     ) -> Result<ReadView, ShardError> {
         // What a follower lacks its leader has: whoever asks gets it there.
-        let lag_max = dispatch::TRY_TIMEOUT_MIN + NodeLiveness(&self.host).starvation_delay();
+        let slack = NodeLiveness(&self.host).starvation_delay();
+        let lag_max = dispatch::TRY_TIMEOUT_MIN + slack;
         let (level, left) = (read.level.to_read_level(), deadline.remaining());
-        // A follower may be cut off from its leader, and must leave time to ask another replica.
-        let share = left.min(dispatch::share(left) + NodeLiveness(&self.host).starvation_delay());
+        let share = left.min(routed.leader_wait_max + slack);
         let (left, lag_max) =
             if replica.is_leader() { (left, Duration::MAX) } else { (share, lag_max) };
         let mut view = replica.read_barrier_within(level, left, lag_max).await?;
@@ -328,7 +331,7 @@ impl Core {
             }
             Level::BoundedStaleness { .. } | Level::Local => None,
         };
-        Sight { shard_time: shard.shard_time, due_until, due: None }
+        Sight { shard_time: shard.shard_time, due_until, due: None, may_tick: false }
     }
 
     /// Has the leader let shard time pass `due`, if its clock has. A leader that does not answer

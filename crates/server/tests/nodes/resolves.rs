@@ -2,6 +2,7 @@
 
 use anchorhold_proto::v1;
 use anchorhold_proto::v1::localize_request::Prior;
+use anchorhold_proto::v1::locate_request::Criterion;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, eventually, hold_all_scans};
@@ -38,26 +39,34 @@ async fn a_search_for_maps_that_rejects_many_rows_needs_a_permit_for_scans() {
     let account = Account::start(1, 1, 32).await;
     let (cluster, key) = (&account.cluster, &account.key);
     let map = v1::FeatureMap { format: "mine".to_owned(), content: vec![1].into() };
+    let ids = vec!["radio:ble:7".to_owned()];
+    let create = async |_| {
+        let id = account.create(47.0, Some(map.clone())).await;
+        let tagged = v1::Anchor { id, tags: ids.clone(), ..Default::default() };
+        cluster.anchors(0, key).update_anchor(v1::UpdateAnchorRequest::from(tagged)).await.unwrap();
+    };
     for _ in 0..30 {
-        futures::future::join_all((0..10).map(|_| account.create(47.0, Some(map.clone())))).await;
+        futures::future::join_all((0..10).map(create)).await;
     }
-    let search = async |timeout_s| {
-        let mut request = crate::locate::near([47.0, 8.5, 400.0], 5);
-        if let Some(v1::locate_request::Criterion::NearPoint(near)) = &mut request.criterion {
-            near.radius_m = Some(100.0);
-        }
-        request.filter = Some(v1::Filter {
+    let near =
+        v1::NearPoint { radius_m: Some(100.0), ..v1::NearPoint::on_earth(47.0, 8.5, 400.0, 5) };
+    let search = async |criterion: &Criterion, timeout_s| {
+        let filter = v1::Filter {
             feature_map_format: "mine".to_owned(),
             expression: "properties.priority > 99".to_owned(),
             ..Default::default()
-        });
-        let mut request = tonic::Request::new(request);
+        };
+        let (criterion, filter) = (Some(criterion.clone()), Some(filter));
+        let mut request =
+            tonic::Request::new(v1::LocateRequest { criterion, filter, ..Default::default() });
         request.set_timeout(std::time::Duration::from_secs(timeout_s));
         cluster.locates(0, key).locate(request).await
     };
-    search(60).await.unwrap();
-    let _held = hold_all_scans(cluster.nodes[0].as_ref().unwrap().core()).await;
-    search(1).await.unwrap_err();
+    for criterion in [Criterion::NearPoint(near), Criterion::Radio(v1::RadioIds { ids })] {
+        search(&criterion, 60).await.unwrap();
+        let _held = hold_all_scans(cluster.nodes[0].as_ref().unwrap().core()).await;
+        search(&criterion, 1).await.unwrap_err();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
