@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anchorhold_model::catalog::{CatalogState, ClassKind, NodeRecord, NodeState, Wish};
 use anchorhold_model::{AccountNumber, Key, KeyRange, NodeId, ReplicaRole};
 use anchorhold_placement::{NodeView, PlacementConfig, Regions, place_shards};
+use anchorhold_proto::{Failure, Reason};
 
 /// Shares of the world's anchors that are expected on each face of the S2 cube, in percent, when
 /// nothing is known: by where people live. Face 0: Africa, the Mediterranean; 1: South and East
@@ -64,13 +65,13 @@ pub fn quantile_cuts(account: AccountNumber, mut sample: Vec<Key>, shards: usize
 /// Nodes whose disks have no room get none. Without a home, the region with the most zones is taken.
 ///
 /// # Errors
-/// Why the shards would take no writes, for people.
+/// If the shards would take no writes.
 pub fn place(
     catalog: &CatalogState,
     (kind, home): (&ClassKind, Option<&str>),
     shards: usize,
     has_room: &dyn Fn(NodeId) -> bool,
-) -> Result<Vec<Vec<NodeId>>, &'static str> {
+) -> Result<Vec<Vec<NodeId>>, Failure> {
     let mut nodes: BTreeMap<NodeId, NodeView> =
         catalog.nodes.values().map(|node| (node.node_id, view(catalog, node))).collect();
     for shard in catalog.shards.values() {
@@ -90,9 +91,10 @@ pub fn place(
     let is_silent =
         |id: &&NodeId| catalog.nodes.get(id).is_none_or(|node| node.state == NodeState::Suspect);
     if placed.iter().any(Vec::is_empty) {
-        Err("no node can take the account's shards")
+        Err(Failure::new(Reason::NodeNotFound, "no node can take the account's shards"))
     } else if placed.iter().any(|it| it.len() <= 2 * it.iter().filter(is_silent).count()) {
-        Err("too many of the nodes that would take the account's shards do not answer")
+        let message = "too many of the nodes that would take the account's shards do not answer";
+        Err(Failure::new(Reason::ShardUnavailable, message))
     } else {
         Ok(placed)
     }
@@ -173,7 +175,7 @@ mod tests {
         assert_eq!(zonal(&catalog, None, 1), [[2, 1, 3].map(NodeId)]);
         catalog.absorb(&CatalogChange::Node(node(2, "b", NodeState::Suspect)));
         let refused = place(&catalog, (&ClassKind::Zonal, None), 1, &|_| true);
-        assert!(refused.unwrap_err().contains("do not answer"));
+        assert_eq!(refused.unwrap_err().reason, Reason::ShardUnavailable, "clients retry that");
     }
 
     #[test]

@@ -399,7 +399,6 @@ pub(super) fn placements(
 ) -> Result<Vec<Vec<anchorhold_model::NodeId>>, Failure> {
     let has_room = |node| host.has_room(node);
     presplit::place(catalog, (&class.kind, class.home.as_deref()), shards, &has_room)
-        .map_err(|reason| Failure::new(Reason::NodeNotFound, reason))
 }
 
 /// Waits a little until the replicas here of an account's shards know a leader, so that the first
