@@ -34,7 +34,7 @@ mod tls;
 mod waiting;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::seams::BoxFuture;
@@ -42,12 +42,11 @@ use anchorhold_consensus::{
     Clock, Dial, Exit, Host, HostStart, Identity, Joined, NodeRegistration, Offload, Seams, founder,
 };
 use anchorhold_model::NodeId;
-use anchorhold_model::catalog::CatalogState;
 use anchorhold_storage::RenewableState;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::admin_key_files::AdminKeyFiles;
@@ -385,7 +384,6 @@ fn start_compaction(
 
 /// Starts what runs in the background.
 fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<JoinHandle<()>> {
-    let (catalog, offload) = (core.host.catalog(), Arc::clone(&core.offload));
     let history = copies::history(data_dir, core.place.node);
     vec![
         tokio::spawn(Arc::clone(core).follow_catalog()),
@@ -393,9 +391,9 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         tokio::spawn(crate::core::catalog_lag::run(Arc::clone(core))),
         tokio::spawn(crate::scheduler::catalog_leader::run(Arc::clone(core))),
         tokio::spawn(Arc::clone(&core.histories).run()),
-        tokio::spawn(bootstrap::clear_request(catalog.clone(), Arc::downgrade(data_dir))),
+        tokio::spawn(bootstrap::clear_request(core.host.catalog(), Arc::downgrade(data_dir))),
         tokio::spawn(copies::record_run(Arc::clone(core), Arc::downgrade(data_dir))),
-        tokio::spawn(remember_peers(catalog, history, Arc::downgrade(data_dir), offload)),
+        tokio::spawn(copies::remember_peers(Arc::clone(core), history, Arc::downgrade(data_dir))),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).sweep_forever()),
         tokio::spawn(measure_grace(Arc::clone(core), data_dir)),
         fencing::spawn_until_fenced(
@@ -517,37 +515,6 @@ async fn identify(
 fn former_at(peers: &[(NodeId, String)], own: NodeId, address: &str) -> Option<NodeId> {
     let there = peers.iter().filter(|(node, known)| *node != own && known == address);
     there.map(|(node, _)| *node).max()
-}
-
-/// Keeps the addresses of the catalog's nodes on disk too. The catalog itself may have to be rebuilt
-/// from the log, which takes a leader, which takes knowing where the others are.
-async fn remember_peers(
-    mut catalog: watch::Receiver<Arc<CatalogState>>,
-    history: Vec<(NodeId, String)>,
-    data_dir: Weak<DataDir>,
-    offload: Arc<dyn Offload>,
-) {
-    let mut written = Vec::new();
-    loop {
-        let peers: Vec<(NodeId, String)> = {
-            let state = catalog.borrow_and_update();
-            state.nodes.values().map(|node| (node.node_id, node.peer_address.clone())).collect()
-        };
-        if !peers.is_empty() && peers != written {
-            let Some(data_dir) = data_dir.upgrade() else { return };
-            let hints = [peers.as_slice(), &history].concat();
-            let (done, result) = oneshot::channel();
-            offload.spawn(Box::new(move || drop(done.send(data_dir.set_peers(&hints))))).await;
-            match result.await {
-                Ok(Ok(())) => written = peers,
-                Ok(Err(error)) => tracing::warn!(%error, "cannot save the peers' addresses"),
-                Err(_) => return,
-            }
-        }
-        if catalog.changed().await.is_err() {
-            return;
-        }
-    }
 }
 
 #[cfg(test)]

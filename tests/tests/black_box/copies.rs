@@ -157,6 +157,28 @@ async fn an_outdated_directory_is_refused_whether_or_not_its_node_runs() {
 }
 
 #[tokio::test]
+#[ignore = "slow: moves a node three times"]
+async fn an_outdated_directory_is_refused_after_its_node_has_returned_to_an_earlier_address() {
+    let _permit = reserve_nodes(4).await;
+    let mut site = Site::start(3).await;
+    let there = site.move_away(2);
+    drop(site.serve(&there).await);
+    let peer_address = site.nodes[2].peer_address;
+    let back = NodeState { peer_address, ..there.copy_as("back").unwrap() };
+    let running = site.serve(&back).await;
+    until("the directory has noted that the catalog's quorum knows of the move", || async {
+        let text = fs::read_to_string(back.data_dir.join("peers")).unwrap();
+        // Once for the catalog, and once in the directory's history.
+        if text.matches(&format!("\"{peer_address}\"")).count() == 2 { Ok(()) } else { Err(text) }
+    })
+    .await;
+    drop(running);
+    let again = NodeState { peer_address: there.peer_address, ..back.copy_as("again").unwrap() };
+    drop(site.serve(&again).await);
+    site.refused(&back, &again).await;
+}
+
+#[tokio::test]
 #[ignore = "slow: restarts nodes one after the other"]
 async fn all_nodes_move_while_the_old_addresses_are_taken_or_silent() {
     let _permit = reserve_nodes(3).await;

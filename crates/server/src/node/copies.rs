@@ -1,7 +1,7 @@
 //! Keeps a copy of a node's data directory from running, and remembers that it was refused.
 //!
 //! The file `peers` has the catalog's addresses, and after them each address at which this directory
-//! was started, in order. The file `runs` says when.
+//! was started, in order. An address that the catalog has confirmed stands there once. The file `runs` says when.
 //!
 //! Not here: which of two running processes is the copy (`consensus::host::copy_check`).
 
@@ -11,6 +11,7 @@ use std::time::Duration;
 use anchorhold_consensus::{Exit, FORMAT_8, Host, RunHistory, runs_at};
 use anchorhold_model::{NodeId, Timestamp};
 use futures::future::join_all;
+use tokio::sync::oneshot;
 
 use super::NodeSeams;
 use super::data_dir::{COPY_FILE, DataDir};
@@ -22,6 +23,8 @@ use crate::error::{DataDirError, NodeError};
 const HISTORY_MAX: usize = 100;
 /// How often a directory notes that it still runs.
 const RUN_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a node that is back at an earlier address checks whether its catalog is current.
+const CONFIRM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Refuses a directory that was refused before, or whose node answers elsewhere. This comes before the
 /// peer port is bound, so whoever answers is another process.
@@ -116,6 +119,48 @@ pub(super) fn note_address(
     peers.retain(|(id, _)| *id != node || std::mem::take(&mut is_first));
     peers.extend_from_slice(&own[own.len().saturating_sub(HISTORY_MAX)..]);
     data_dir.set_peers(&peers)
+}
+
+/// Keeps the addresses of the catalog's nodes on disk too. The catalog itself may have to be rebuilt
+/// from the log, which takes a leader, which takes knowing where the others are.
+pub(super) async fn remember_peers(
+    core: Arc<Core>,
+    mut history: Vec<(NodeId, String)>,
+    data_dir: Weak<DataDir>,
+) {
+    let (mut catalog, mut written) = (core.host.catalog(), Vec::new());
+    loop {
+        // Before the catalog is read, which is then at least as new.
+        let is_confirmed = core.is_catalog_confirmed();
+        let peers: Vec<(NodeId, String)> = {
+            let state = catalog.borrow_and_update();
+            state.nodes.values().map(|node| (node.node_id, node.peer_address.clone())).collect()
+        };
+        // The catalog's entry must stand for this start from now on, and not for an earlier one at the same
+        // address. The addresses since then would otherwise pass for this directory's own.
+        if is_confirmed && let Some(own) = history.pop_if(|own| peers.contains(own)) {
+            history.retain(|earlier| *earlier != own);
+            history.push(own);
+        }
+        let hints = [peers.as_slice(), &history].concat();
+        if !peers.is_empty() && hints != written {
+            let Some(data_dir) = data_dir.upgrade() else { return };
+            let (stored, (done, result)) = (hints.clone(), oneshot::channel());
+            let write = move || drop(done.send(data_dir.set_peers(&stored)));
+            core.offload.spawn(Box::new(write)).await;
+            match result.await {
+                Ok(Ok(())) => written = hints,
+                Ok(Err(error)) => tracing::warn!(%error, "cannot save the peers' addresses"),
+                Err(_) => return,
+            }
+        }
+        let has_returned = history.split_last().is_some_and(|(own, earlier)| earlier.contains(own));
+        tokio::select! {
+            biased;
+            changed = catalog.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(CONFIRM_POLL_INTERVAL), if has_returned && !is_confirmed => {}
+        }
+    }
 }
 
 fn mark(data_dir: &DataDir, node: NodeId, address: String) -> NodeError {
