@@ -1,7 +1,7 @@
 //! Checks that the newest point of every account has all its files.
 //!
-//! Feature maps, and pages that name none, are checked by their names and sizes. Only the oldest map
-//! of each size class is read: a bucket's lifecycle rules archive files by their age and size.
+//! Feature maps, and pages that name none, are checked by their names and sizes. Only the largest such
+//! page and the oldest map of each size class are read: a bucket's lifecycle rules archive files by their age and size.
 //!
 //! Not here: reading every byte (`verify`).
 
@@ -53,8 +53,12 @@ async fn check_point(
     let mut check = Check::new(location, backup, &[], &drop);
     check.note(read_accounts(location, backup).await)?;
     let pages = location.files(&manifest::directory(&backup.name)).await?;
+    let largest = backup.manifest.files().filter(|file| file.feature_maps == 0);
+    let largest = largest.max_by_key(|file| file.bytes).map(|file| file.sha256);
     let files = backup.manifest.files().filter(|file| {
-        0 < file.feature_maps || pages.get(&file.path(&backup.name)) != Some(&file.bytes)
+        0 < file.feature_maps
+            || Some(file.sha256) == largest
+            || pages.get(&file.path(&backup.name)) != Some(&file.bytes)
     });
     let reads = files.map(|file| read_anchors(location, &backup.name, file));
     let mut reads = stream::iter(reads).buffered(READS_MAX);

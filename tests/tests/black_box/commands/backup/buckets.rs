@@ -9,15 +9,18 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use super::*;
 use crate::purge::files;
 
-/// Serves one request for a directory as the bucket `store`, and answers those for maps with `refusal`.
-async fn serve(stream: TcpStream, root: PathBuf, refusal: (u16, &str)) -> std::io::Result<()> {
+/// The folder whose files are refused, with the status and the code of the response.
+type Refusal = (&'static str, u16, &'static str);
+
+/// Serves one request for a directory as the bucket `store`.
+async fn serve(stream: TcpStream, root: PathBuf, refusal: Refusal) -> std::io::Result<()> {
     let (mut stream, mut head) = (BufReader::new(stream), String::new());
     while 2 < stream.read_line(&mut head).await? {}
     let target = head.split(' ').nth(1).unwrap().replace("%2F", "/");
     let (status, body) = match target.split_once('?') {
         Some((_, query)) => (200, listing(&root, query).into_bytes()),
-        None if target.contains("/maps/") => {
-            (refusal.0, format!("<Error><Code>{}</Code></Error>", refusal.1).into_bytes())
+        None if target.contains(refusal.0) => {
+            (refusal.1, format!("<Error><Code>{}</Code></Error>", refusal.2).into_bytes())
         }
         None => std::fs::read(root.join(&target["/store/".len()..]))
             .map_or((404, Vec::new()), |content| (200, content)),
@@ -59,6 +62,27 @@ fn with_bucket(address: std::net::SocketAddr, line: &str) -> tokio::process::Com
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn archived_anchors_fail_the_check_of_an_account_without_maps() {
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let (account, root) = (cluster.account(1).await.unwrap(), directory.path().to_owned());
+    fill(&client(&cluster, &account).await, 3, 0).await;
+    let create = ["backup", "create", root.to_str().unwrap(), "--account", &account.name];
+    Shell::new(&cluster, &account).json(&create);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let server = tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(serve(stream, root.clone(), ("/anchors/", 403, "InvalidObjectState")));
+        }
+    });
+    let mut check = with_bucket(address, "backup status s3://store --check --max-age 1d");
+    let output = check.output().await.unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(DAMAGED) && error.contains(": archived"), "{output:?}");
+    server.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn archived_maps_fail_the_check_and_a_flag_restores_around_them() {
     let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
     let (account, root) = (cluster.account(1).await.unwrap(), directory.path().to_owned());
@@ -71,8 +95,8 @@ async fn archived_maps_fail_the_check_and_a_flag_restores_around_them() {
     let wanted = Arc::clone(&refusal);
     let server = tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let refusal = *wanted.lock().unwrap();
-            tokio::spawn(serve(stream, root.clone(), refusal));
+            let (status, code) = *wanted.lock().unwrap();
+            tokio::spawn(serve(stream, root.clone(), ("/maps/", status, code)));
         }
     });
     let says = async |line: &str, code: i32, words: &str| {
