@@ -371,15 +371,18 @@ async fn a_slow_learner_holds_up_no_forced_purge_and_catches_up_afterwards() {
 async fn a_former_leader_makes_the_purge_that_it_had_postponed() {
     let (cluster, shard) = with_slow_learner().await;
     let first = cluster.leader_of(shard).await;
-    for item in 0..200 {
-        create(&cluster, shard, item).await.unwrap();
+    // One at a time, the writes of a busy machine would be as slow as the learner's link.
+    for first_item in (0..200).step_by(40) {
+        let writes = (first_item..first_item + 40).map(|item| create(&cluster, shard, item));
+        join_all(writes).await.into_iter().for_each(Result::unwrap);
     }
     let host = cluster.nodes[first].host();
+    let replica = host.replica(shard).unwrap();
+    let written = replica.status().applied_index;
     let purge = anchorhold_consensus::LogPurge::of_all_shards(host).remove(0);
     let transfer = async {
-        let replica = host.replica(shard).unwrap();
-        eventually("it has a snapshot", || replica.status().snapshot_index.filter(|at| 200 <= *at))
-            .await;
+        let has_snapshot = || (written <= replica.status().snapshot_index).then_some(());
+        eventually("it has a snapshot", has_snapshot).await;
         // Some steps later the purge is scheduled, and waits for the learner.
         stays_as_long(&cluster.nodes[first], shard, "the learner has a minute").await;
         let node = cluster.nodes[(first + 1) % 3].identity.node_id;
