@@ -53,7 +53,9 @@ async fn check_point(
     let mut check = Check::new(location, backup, &[], &drop);
     check.note(read_accounts(location, backup).await)?;
     let pages = location.files(&manifest::directory(&backup.name)).await?;
-    let largest = backup.manifest.files().filter(|file| file.feature_maps == 0);
+    // A page that was merged from increments is not listed, and is read anyway.
+    let stored = backup.manifest.files().filter(|it| pages.contains_key(&it.path(&backup.name)));
+    let largest = stored.filter(|file| file.feature_maps == 0);
     let largest = largest.max_by_key(|file| file.bytes).map(|file| file.sha256);
     let files = backup.manifest.files().filter(|file| {
         0 < file.feature_maps
