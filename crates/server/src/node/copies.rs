@@ -142,7 +142,7 @@ pub(super) async fn remember_peers(
             history.retain(|earlier| *earlier != own);
             history.push(own);
         }
-        let hints = [peers.as_slice(), &history].concat();
+        let (hints, mut has_failed) = ([peers.as_slice(), &history].concat(), false);
         if !peers.is_empty() && hints != written {
             let Some(data_dir) = data_dir.upgrade() else { return };
             let (stored, (done, result)) = (hints.clone(), oneshot::channel());
@@ -150,15 +150,19 @@ pub(super) async fn remember_peers(
             core.offload.spawn(Box::new(write)).await;
             match result.await {
                 Ok(Ok(())) => written = hints,
-                Ok(Err(error)) => tracing::warn!(%error, "cannot save the peers' addresses"),
+                Ok(Err(error)) => {
+                    tracing::warn!(%error, "cannot save the peers' addresses");
+                    has_failed = true;
+                }
                 Err(_) => return,
             }
         }
         let has_returned = history.split_last().is_some_and(|(own, earlier)| earlier.contains(own));
+        let is_polling = has_returned && !is_confirmed && !has_failed;
         tokio::select! {
             biased;
             changed = catalog.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(CONFIRM_POLL_INTERVAL), if has_returned && !is_confirmed => {}
+            () = tokio::time::sleep(CONFIRM_POLL_INTERVAL), if is_polling => {}
         }
     }
 }
