@@ -174,8 +174,9 @@ mod tests {
         catalog.absorb(&CatalogChange::Node(node(1, "a", NodeState::Suspect)));
         assert_eq!(zonal(&catalog, None, 1), [[2, 1, 3].map(NodeId)]);
         catalog.absorb(&CatalogChange::Node(node(2, "b", NodeState::Suspect)));
-        let refused = place(&catalog, (&ClassKind::Zonal, None), 1, &|_| true);
-        assert_eq!(refused.unwrap_err().reason, Reason::ShardUnavailable, "clients retry that");
+        let refused = place(&catalog, (&ClassKind::Zonal, None), 1, &|_| true).unwrap_err();
+        assert!(refused.message.contains("do not answer"));
+        assert_eq!(refused.reason, Reason::ShardUnavailable, "clients retry that");
     }
 
     #[test]
