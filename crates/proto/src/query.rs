@@ -10,7 +10,7 @@ mod prefilter;
 mod order;
 mod count;
 
-pub use count::{GroupCounts, Grouping};
+pub use count::{GroupCounts, Grouping, Leaf, LeafTotals};
 pub use expression::Expression;
 pub use order::{Order, RankQueue, SortKey};
 pub use parser::ExpressionError;

@@ -3,13 +3,13 @@
 //! Positions are added up as integers, so a mean does not depend on how the anchors are spread over shards.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anchorhold_model::{Anchor, AnchorId};
 use serde::{Deserialize, Serialize};
 
 use super::prefilter::Candidate;
-use super::summary::{FixedPosition, from_fixed};
+use super::summary::{FixedPosition, Summary, from_fixed};
 use crate::limits::{COUNT_GROUPS_MAX, PROPERTY_KEY_BYTES_MAX, TILE_ZOOM_MAX};
 use crate::{FieldError, v1};
 
@@ -51,6 +51,36 @@ struct Sums {
     y: u128,
 }
 
+/// Some neighbors in the order of ids, which are all certain to count.
+#[derive(Clone, Copy, Debug)]
+pub struct Leaf<'a> {
+    /// At least one.
+    pub summaries: &'a [Summary],
+    /// Kept for later counts, until the summaries change.
+    pub totals: &'a OnceLock<LeafTotals>,
+}
+
+/// What a count needs of a [`Leaf`].
+#[derive(Clone, Copy, Debug)]
+pub struct LeafTotals {
+    x: u64,
+    y: u64,
+    /// The highest zoom at which the leaf lies in one tile.
+    zoom_max: u32,
+}
+
+impl LeafTotals {
+    fn of(summaries: &[Summary]) -> Self {
+        let (first, mut x, mut y, mut differing) = (summaries[0].position, 0, 0, 0);
+        for Summary { position, .. } in summaries {
+            x += u64::from(position.x);
+            y += u64::from(position.y);
+            differing |= (position.x ^ first.x) | (position.mercator_y ^ first.mercator_y);
+        }
+        Self { x, y, zoom_max: differing.leading_zeros() }
+    }
+}
+
 impl Grouping {
     pub(crate) fn from_wire(group_by: &str, tile_zoom: Option<u32>) -> Result<Self, FieldError> {
         let key = group_by.strip_prefix("properties.");
@@ -90,6 +120,40 @@ impl Grouping {
 }
 
 impl GroupCounts {
+    /// Counts at once each leaf that lies in one group. The anchors of the others join the rest of their
+    /// batch, the `candidates` for [`Self::add`]. So do all if the page may end within the batch.
+    pub fn add_leaves(
+        &mut self,
+        grouping: &Grouping,
+        leaves: &[Leaf<'_>],
+        candidates: &mut Vec<Candidate>,
+    ) {
+        let given = candidates.len();
+        let anchors = given + leaves.iter().map(|leaf| leaf.summaries.len()).sum::<usize>();
+        let zoom = match grouping {
+            Grouping::Total => Some(0),
+            Grouping::Tile(zoom) => Some(*zoom),
+            Grouping::Creator | Grouping::Property(_) => None,
+        };
+        let zoom = zoom.filter(|_| self.groups.len() + anchors <= COUNT_GROUPS_MAX);
+        for &Leaf { summaries, totals } in leaves {
+            let &LeafTotals { x, y, zoom_max } = totals.get_or_init(|| LeafTotals::of(summaries));
+            if let Some(last) = summaries.last()
+                && zoom.is_some_and(|zoom| zoom <= zoom_max)
+            {
+                let sums = Sums { count: summaries.len() as u64, x: x.into(), y: y.into() };
+                self.groups.entry(grouping.key(last.position, None)).or_default().add(sums);
+                self.last = Some(last.id);
+            } else {
+                let certain = |&summary| Candidate { summary, is_certain: true };
+                candidates.extend(summaries.iter().map(certain));
+            }
+        }
+        if 0 < given && given < candidates.len() {
+            candidates.sort_by_key(|it| it.summary.id);
+        }
+    }
+
     /// Counts candidates in the order of their ids. `rows` has an item for each uncertain one: its row
     /// if that passes. Returns the first anchor for whose group there is no room, and stops before it.
     pub fn add(
@@ -119,7 +183,7 @@ impl GroupCounts {
                     current = Some((key, sums));
                 }
             }
-            self.last = Some(id);
+            self.last = self.last.max(Some(id));
         }
         None
     }
@@ -185,5 +249,58 @@ impl Sums {
     fn mean(self) -> v1::LatLon {
         let mean = |sum: u128, bound| from_fixed(sum as f64 / self.count as f64, bound);
         v1::LatLon { latitude_deg: mean(self.y, 90.0), longitude_deg: mean(self.x, 180.0) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_model::{AccountNumber, RequestId};
+
+    use super::*;
+    use crate::convert::pose_from_wire;
+
+    /// Ascending, with so many in each tile of zoom 20.
+    fn summaries(count: u32, per_tile: u32) -> Vec<Summary> {
+        let pose = pose_from_wire(Some(v1::Pose::on_earth(47.0, 8.0, 0.0))).unwrap();
+        let id = |it: u32| AnchorId::derive(AccountNumber(1), &pose, RequestId(it.into()), 0, 0);
+        let mut all = Vec::from_iter((0..count).map(|it| Summary::key(id(it))));
+        all.sort_unstable();
+        for (at, summary) in (0..).zip(&mut all) {
+            summary.position.x = ((at / per_tile) << 12) + at % per_tile;
+            summary.position.y = at;
+        }
+        all
+    }
+
+    /// Counts in batches. With `by_leaves`, three of each 40 stay candidates.
+    fn page(
+        all: &[Summary],
+        grouping: &Grouping,
+        by_leaves: bool,
+    ) -> (Option<AnchorId>, Option<AnchorId>, v1::CountAnchorsResponse) {
+        let mut counts = GroupCounts::default();
+        let next = all.chunks(1_000).find_map(|batch| {
+            let (totals, mut leaves, mut rest) =
+                (vec![OnceLock::new(); 25], Vec::new(), Vec::new());
+            for (some, totals) in batch.chunks(40).zip(&totals) {
+                let (single, summaries) = some.split_at(if by_leaves { 3 } else { 40 });
+                rest.extend(single.iter().map(|&summary| Candidate { summary, is_certain: true }));
+                leaves.extend(by_leaves.then_some(Leaf { summaries, totals }));
+            }
+            counts.add_leaves(grouping, &leaves, &mut rest);
+            counts.add(grouping, &rest, &[])
+        });
+        (next, counts.last(), counts.into_wire())
+    }
+
+    #[test]
+    fn whole_leaves_change_neither_the_groups_nor_where_a_page_ends() {
+        for (count, per_tile) in [(4_000, 100), (40_000, 1), (402_000, 40)] {
+            let all = summaries(count, per_tile);
+            for grouping in [Grouping::Total, Grouping::Tile(0), Grouping::Tile(20)] {
+                let is_equal = page(&all, &grouping, true) == page(&all, &grouping, false);
+                assert!(is_equal, "{per_tile} in a tile, {grouping:?}");
+            }
+        }
     }
 }

@@ -16,6 +16,9 @@ impl Decimal {
     /// Reads a number such as `7`, `-0.5` or `1e3`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+        if !unsigned.starts_with(|it: char| it.is_ascii_digit() || it == '.') {
+            return None;
+        }
         let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let (all, exponent) = ([whole, fraction].concat(), exponent.parse::<i32>().ok()?);

@@ -7,14 +7,19 @@
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{AnchorId, KeyRange};
 
+use super::decimal::Decimal;
 use super::expression::{Comparator, Condition, TextField, TimeField};
-use super::summary::{BloomFilter, FixedPosition, POSITION_ERROR_M, Summary, Term, to_fixed};
+use super::summary::{
+    BloomFilter, FixedPosition, POSITION_ERROR_M, SMALL_NUMBERS, Summary, Term, to_fixed,
+};
 use crate::convert::{FilterSpec, RegionSpec};
 
 /// The part of a query that summaries can answer.
 pub struct Prefilter {
     /// `None` if summaries know nothing of the filter's conditions.
     test: Option<Test>,
+    /// The terms without which `test` fails. A scan tests them first, which takes no call.
+    required: BloomFilter,
     has_conditions: bool,
     region: Option<RegionSpec>,
     /// The region's lowest and highest x, y and z in fixed point, as far as it has such bounds.
@@ -63,12 +68,18 @@ impl Prefilter {
         ];
         let test = Test::all(tests.into_iter().flatten().collect());
         let bounds = region.as_ref().map(bounds_of).unwrap_or_default();
-        Self { test, has_conditions: !filter.is_empty(), region, bounds }
+        let required = test.as_ref().map(Test::required).unwrap_or_default();
+        Self { test, required, has_conditions: !filter.is_empty(), region, bounds }
     }
 
     /// Whether a summary can fail the filter.
     pub fn is_selective(&self) -> bool {
         self.test.is_some()
+    }
+
+    /// Whether every anchor is certain to pass.
+    pub fn accepts_all(&self) -> bool {
+        !self.has_conditions && self.region.is_none()
     }
 
     /// False only if the anchor fails the filter.
@@ -78,7 +89,8 @@ impl Prefilter {
 
     /// Appends the candidates among the summaries that lie in a range.
     pub fn select(&self, summaries: &[Summary], range: &KeyRange, found: &mut Vec<Candidate>) {
-        for summary in summaries.iter().filter(|it| self.may_pass(it) && range.contains_id(it.id)) {
+        let with_terms = summaries.iter().filter(|it| it.terms.may_include(&self.required));
+        for summary in with_terms.filter(|it| self.may_pass(it) && range.contains_id(it.id)) {
             let side = self.region.as_ref().map_or(Side::Inside, |it| self.side(it, summary));
             if side != Side::Outside {
                 let is_certain = side == Side::Inside && !self.has_conditions;
@@ -176,13 +188,21 @@ impl Test {
                 TextField::Alias => Term::Alias(text),
                 TextField::Creator => Term::Creator(text),
             })),
+            Condition::Number(TextField::Property(key), by, number) => {
+                let passes = |text: &&str| {
+                    Decimal::parse(text).is_some_and(|it| by.accepts(it.compare(number)))
+                };
+                let small = SMALL_NUMBERS.into_iter().filter(passes);
+                let terms = small.map(|text| Term::Property(key, text));
+                Some(Self::Any(terms.chain([Term::OtherNumber(key)]).map(Self::term).collect()))
+            }
             Condition::Time(TimeField::Create, by, time_ns) => Some(Self::Created(*by, *time_ns)),
             Condition::Time(TimeField::Update, by, time_ns) => Some(Self::Updated(*by, *time_ns)),
-            // A Bloom filter cannot prove that a term is there, and a number has many spellings.
+            // A Bloom filter cannot prove that a term is there.
             Condition::Not(_)
             | Condition::IsSet(_)
             | Condition::Text(..)
-            | Condition::Number(..)
+            | Condition::Number(TextField::Alias | TextField::Creator, ..)
             | Condition::Quality(..)
             | Condition::Time(TimeField::Expire, ..) => None,
         }
@@ -196,6 +216,16 @@ impl Test {
         if tests.len() <= 1 { tests.pop() } else { Some(Self::All(tests)) }
     }
 
+    fn required(&self) -> BloomFilter {
+        match self {
+            Self::All(tests) => {
+                tests.iter().map(Self::required).fold(BloomFilter::default(), BloomFilter::union)
+            }
+            Self::Terms(terms) => *terms,
+            Self::Any(_) | Self::Created(..) | Self::Updated(..) => BloomFilter::default(),
+        }
+    }
+
     fn may_pass(&self, summary: &Summary) -> bool {
         match self {
             Self::All(tests) => tests.iter().all(|test| test.may_pass(summary)),
@@ -203,6 +233,45 @@ impl Test {
             Self::Terms(terms) => summary.terms.may_include(terms),
             Self::Created(by, time_ns) => by.accepts_time(summary.create_time, *time_ns),
             Self::Updated(by, time_ns) => by.accepts_time(summary.update_time, *time_ns),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anchorhold_model::{AccountNumber, Anchor, RequestId};
+
+    use super::*;
+    use crate::convert::AnchorDraft;
+    use crate::v1;
+
+    fn with_priority(value: &str) -> Anchor {
+        let wire = v1::Anchor {
+            pose: Some(v1::Pose::on_earth(47.0, 8.0, 0.0)),
+            properties: [("priority".to_owned(), value.to_owned())].into(),
+            ..Default::default()
+        };
+        let draft = AnchorDraft::from_wire(wire).unwrap();
+        let id = AnchorId::derive(AccountNumber(1), &draft.pose, RequestId(1), 0, 0);
+        draft.into_anchor(id)
+    }
+
+    #[test]
+    fn summaries_decide_comparisons_of_small_numbers_and_leave_other_numbers_to_rows() {
+        let others = ["16", "-1", "3.5", "04", "+4", "4.0", "4e0", ".5", "-0", "1000"];
+        for sign in ["=", "!=", "<", "<=", ">", ">="] {
+            for number in ["-1", "0", "3.5", "4", "4.0", "15", "16"] {
+                let expression = format!("properties.priority {sign} {number}");
+                let wire = v1::Filter { expression: expression.clone(), ..Default::default() };
+                let filter = FilterSpec::from_wire(Some(wire)).unwrap();
+                let prefilter = Prefilter::new(&filter, None);
+                for value in SMALL_NUMBERS.into_iter().chain(others).chain(["", "high", "4 "]) {
+                    let anchor = with_priority(value);
+                    let expected = others.contains(&value) || filter.passes(&anchor);
+                    let may_pass = prefilter.may_pass(&Summary::of(&anchor));
+                    assert_eq!(may_pass, expected, "{expression} of {value:?}");
+                }
+            }
         }
     }
 }

@@ -8,8 +8,14 @@ use anchorhold_geometry::{GeoPoint, Orientation};
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space, Timestamp};
 
+use super::decimal::Decimal;
+
 /// A summary's position is nearer than this to its anchor's, in meters.
 pub const POSITION_ERROR_M: f64 = 0.02;
+/// The whole numbers that a comparison looks up one by one, in their usual spelling: priorities, ratings
+/// and most floors.
+pub(super) const SMALL_NUMBERS: [&str; 16] =
+    ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"];
 /// How many values a fixed-point coordinate has.
 const STEPS: f64 = 4_294_967_296.0;
 
@@ -38,6 +44,8 @@ pub(super) struct FixedPosition {
 #[derive(Hash)]
 pub(super) enum Term<'a> {
     Property(&'a str, &'a str),
+    /// The property with this key is a number, but none of [`SMALL_NUMBERS`].
+    OtherNumber(&'a str),
     Tag(&'a str),
     Creator(&'a str),
     Alias(&'a str),
@@ -45,7 +53,7 @@ pub(super) enum Term<'a> {
     MapFormat(&'a str),
 }
 
-/// 256 bits, of which each term sets eight. It never leaves its process, so the hash may change.
+/// 256 bits, of which a term sets eight, or two. It never leaves its process, so the hash may change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct BloomFilter([u64; 4]);
 
@@ -53,7 +61,11 @@ impl Summary {
     /// Summarizes an anchor.
     pub fn of(anchor: &Anchor) -> Self {
         let Anchor { id, create_time, update_time, .. } = *anchor;
+        let other_numbers = anchor.properties.iter().filter(|(_, value)| {
+            !SMALL_NUMBERS.contains(&value.as_str()) && Decimal::parse(value).is_some()
+        });
         let terms = (anchor.properties.iter().map(|(key, value)| Term::Property(key, value)))
+            .chain(other_numbers.map(|(key, _)| Term::OtherNumber(key)))
             .chain(anchor.tags.iter().map(|tag| Term::Tag(tag)))
             .chain([Term::Creator(&anchor.creator)])
             .chain(anchor.alias.iter().map(|alias| Term::Alias(alias.as_str())))
@@ -130,12 +142,22 @@ impl BloomFilter {
         for term in terms {
             let mut hasher = DefaultHasher::new();
             term.hash(&mut hasher);
+            let bytes = hasher.finish().to_le_bytes();
+            // These come on top of a property's own term, and must not crowd the filter.
+            let only_word =
+                matches!(term, Term::OtherNumber(_)).then_some(usize::from(bytes[0] / 64));
             // One bit in each half of a word, so that a term's bits are distinct.
-            for (half, byte) in hasher.finish().to_le_bytes().into_iter().enumerate() {
-                words[half / 2] |= 1 << (half % 2 * 32 + usize::from(byte % 32));
+            for (half, byte) in bytes.into_iter().enumerate() {
+                if only_word.is_none_or(|word| word == half / 2) {
+                    words[half / 2] |= 1 << (half % 2 * 32 + usize::from(byte % 32));
+                }
             }
         }
         Self(words)
+    }
+
+    pub(super) fn union(self, other: Self) -> Self {
+        Self([0, 1, 2, 3].map(|at| self.0[at] | other.0[at]))
     }
 
     /// False only if it lacks one of the other's terms.

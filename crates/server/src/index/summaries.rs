@@ -6,7 +6,7 @@
 
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
-use anchorhold_proto::query::{Candidate, Prefilter, Summary};
+use anchorhold_proto::query::{Candidate, Leaf, LeafTotals, Prefilter, Summary};
 
 use super::lists::{IdPostings, Lists};
 use super::readers::Selection;
@@ -17,8 +17,8 @@ pub(crate) const BATCH_SUMMARIES: usize = 1_024;
 
 #[derive(Clone, Default)]
 pub(super) struct Summaries {
-    public: SortedSet<Summary>,
-    restricted: SortedSet<Summary>,
+    public: SortedSet<Summary, LeafTotals>,
+    restricted: SortedSet<Summary, LeafTotals>,
 }
 
 /// The summaries that one viewer may scan, at one moment. It holds no lock.
@@ -58,10 +58,15 @@ impl SummaryView {
     }
 
     /// The candidates at the start of a range, in the order of ids. Shortens the range to the part
-    /// that was tested.
-    pub(crate) fn batch(&self, range: &mut KeyRange, prefilter: &Prefilter) -> Vec<Candidate> {
-        let mut found = Vec::new();
-        select(&self.summaries.public, range, prefilter, &mut found);
+    /// that was tested. If all anchors pass, `leaves` gets the whole public ones instead.
+    pub(crate) fn batch<'a>(
+        &'a self,
+        range: &mut KeyRange,
+        prefilter: &Prefilter,
+        leaves: Option<&mut Vec<Leaf<'a>>>,
+    ) -> Vec<Candidate> {
+        let (mut found, mut leaves) = (Vec::new(), leaves.filter(|_| prefilter.accepts_all()));
+        select(&self.summaries.public, range, prefilter, &mut found, leaves.as_deref_mut());
         let (public, public_end) = (found.len(), range.end);
         if let Some((postings, lists)) = &self.lists {
             let mut ids = Vec::new();
@@ -79,7 +84,13 @@ impl SummaryView {
             // A list is named by a hash, so only the row proves that the token sees the anchor.
             found[public..].iter_mut().for_each(|it| it.is_certain = false);
         } else {
-            select(&self.summaries.restricted, range, prefilter, &mut found);
+            select(&self.summaries.restricted, range, prefilter, &mut found, None);
+        }
+        // The range may end within a leaf, or have become shorter since.
+        let is_cut =
+            |leaf: &mut Leaf<'_>| leaf.summaries.last().is_some_and(|it| !range.contains_id(it.id));
+        for leaf in leaves.into_iter().flat_map(|leaves| leaves.extract_if(.., is_cut)) {
+            prefilter.select(leaf.summaries, range, &mut found);
         }
         if (public, public_end) != (found.len(), range.end) {
             Candidate::merge_within(&mut found, range);
@@ -89,14 +100,15 @@ impl SummaryView {
 }
 
 /// [`SummaryView::batch`] for one set.
-fn select(
-    set: &SortedSet<Summary>,
+fn select<'a>(
+    set: &'a SortedSet<Summary, LeafTotals>,
     range: &mut KeyRange,
     prefilter: &Prefilter,
     found: &mut Vec<Candidate>,
+    mut leaves: Option<&mut Vec<Leaf<'a>>>,
 ) {
     let (start, mut tested) = (range.start, 0);
-    set.scan_slices(&|it| it.id.key() < start, &mut |summaries| {
+    set.scan_slices(&|it| it.id.key() < start, &mut |summaries, totals| {
         let first = summaries[0].id.key();
         if !range.contains(first) {
             return false;
@@ -106,7 +118,10 @@ fn select(
             return false;
         }
         tested += summaries.len();
-        prefilter.select(summaries, range, found);
+        match leaves.as_mut().zip(totals) {
+            Some((leaves, totals)) => leaves.push(Leaf { summaries, totals }),
+            None => prefilter.select(summaries, range, found),
+        }
         true
     });
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anchorhold_consensus::Replica;
 use anchorhold_model::{Anchor, AnchorId, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
-use anchorhold_proto::query::{Candidate, Prefilter, RankQueue, Summary};
+use anchorhold_proto::query::{Candidate, Leaf, Prefilter, RankQueue, Summary};
 
 use super::read::failed;
 use crate::deadline::Deadline;
@@ -26,13 +26,21 @@ pub(super) struct CandidateScan<'a> {
     pub(super) deadline: &'a Deadline,
 }
 
-impl CandidateScan<'_> {
+impl<'a> CandidateScan<'a> {
     /// The next candidates, which may be none; `None` at the end.
     pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Candidate>>, ShardError> {
+        self.next_batch_with(None)
+    }
+
+    /// The same, but whole leaves of candidates may go to `leaves`.
+    pub(super) fn next_batch_with(
+        &mut self,
+        leaves: Option<&mut Vec<Leaf<'a>>>,
+    ) -> Result<Option<Vec<Candidate>>, ShardError> {
         let Some(whole) = self.ranges.pop_front() else { return Ok(None) };
         let mut tested = whole;
         let batch = match self.summaries {
-            Some(summaries) => summaries.batch(&mut tested, self.prefilter),
+            Some(summaries) => summaries.batch(&mut tested, self.prefilter, leaves),
             None => self.batch_of_rows(&mut tested)?,
         };
         if let Some(start) = tested.end.filter(|_| tested != whole) {

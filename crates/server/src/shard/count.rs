@@ -43,7 +43,10 @@ fn count(
     sight: &mut Sight,
 ) -> Result<(GroupCounts, Option<Key>), ShardError> {
     let (mut counts, stop_by) = (GroupCounts::default(), scan.deadline.three_quarters());
-    while let Some(mut batch) = scan.next_batch()? {
+    let mut leaves = Vec::new();
+    while let Some(mut batch) = scan.next_batch_with(Some(&mut leaves))? {
+        counts.add_leaves(grouping, &leaves, &mut batch);
+        leaves.clear();
         if grouping.needs_rows() {
             batch.iter_mut().for_each(|it| it.is_certain = false);
         }

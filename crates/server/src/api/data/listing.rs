@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anchorhold_consensus::FORMAT_8;
 use anchorhold_model::{Anchor, Key};
-use anchorhold_proto::convert::{ListSpec, anchor_to_wire, count_from_wire, list_from_wire};
+use anchorhold_proto::convert::{ListSpec, anchor_into_wire, count_from_wire, list_from_wire};
 use anchorhold_proto::{Failure, PageToken, QueryHash, v1};
 
 use super::reply::{serving, session_token_of_read};
@@ -34,18 +34,21 @@ pub(super) async fn list(
         }
     };
     call.check_unread()?;
+    let place = |anchor: &Arc<Anchor>| (anchor.id.key(), order.map(|(order, _)| order.key(anchor)));
+    let places = Vec::from_iter(anchors.iter().map(place));
     let mut response = v1::ListAnchorsResponse {
         digest: None,
-        anchors: anchors.iter().map(|anchor| anchor_to_wire(anchor)).collect(),
+        anchors: anchors.into_iter().map(Arc::unwrap_or_clone).map(anchor_into_wire).collect(),
         next_page_token: String::new(),
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token_of_read(&query.read.session, &contributions),
     };
     let kept = response_limit::fit_page(&mut response, call.response_bytes_max);
-    response.next_page_token = match order {
-        _ if anchors.len() <= kept => token.unwrap_or_default(),
-        Some((order, _)) => order.key(&anchors[kept - 1]).encode(hash),
-        None => token_after(anchors[kept - 1].id.key(), hash),
+    response.next_page_token = if places.len() <= kept {
+        token.unwrap_or_default()
+    } else {
+        let (key, sort_key) = places[kept - 1];
+        sort_key.map_or_else(|| token_after(key, hash), |it| it.encode(hash))
     };
     if query.filter.linked_to.is_some() {
         linked::add_digest(&call, known_digest.as_deref(), &mut response);
