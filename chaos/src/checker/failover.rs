@@ -101,7 +101,7 @@ impl LossWindow {
         // These are answered by several shards, and the record names the first only.
         let is_of_many = matches!(
             operation.action,
-            Action::List { .. } | Action::Nearest { .. } | Action::View { .. }
+            Action::List { .. } | Action::Count | Action::Nearest { .. } | Action::View { .. }
         );
         let may_be_old = match operation.served.node {
             node if node == 0 || is_of_many => operation.start_ns < self.silent_ns,

@@ -23,6 +23,7 @@ pub struct Presence {
     lives: Lives,
     reads: Vec<Look>,
     lists: Vec<Listing>,
+    counts: Vec<(During, u64)>,
     nearest: Vec<Asked>,
     back: Vec<ReadBack>,
     findings: Findings,
@@ -103,6 +104,7 @@ impl Presence {
                 let rows = rows.iter().map(|row| (row.id, row.value)).collect();
                 self.lists.push(Listing { during, rows });
             }
+            (Action::Count, Outcome::Found { value, .. }) => self.counts.push((during, *value)),
             (Action::Nearest { position, k }, Outcome::Rows { rows, complete }) => {
                 let (position, k, complete) = (*position, *k, *complete);
                 self.nearest.push(Asked { during, position, k, rows: rows.clone(), complete });
@@ -129,13 +131,16 @@ impl Presence {
 
     /// Says what was found.
     pub fn finish(self) -> Findings {
-        let Self { lives, reads, lists, nearest, back, mut findings } = self;
+        let Self { lives, reads, lists, counts, nearest, back, mut findings } = self;
         lives.leave_open(&mut findings);
         for look in &reads {
             check_look(&lives, look, &mut findings);
         }
         for list in &lists {
             check_list(&lives, list, &mut findings);
+        }
+        for (during, count) in counts {
+            check_count(&lives, during, count, &mut findings);
         }
         for asked in &nearest {
             nearest::check(&lives, asked, &mut findings);
@@ -253,6 +258,19 @@ fn check_list(lives: &Lives, list: &Listing, findings: &mut Findings) {
                 || life.evidence().into_iter().chain([show(id)]).collect(),
             );
         }
+    }
+}
+
+fn check_count(lives: &Lives, during: During, count: u64, findings: &mut Findings) {
+    findings.check(Invariant::ListedOnce, 1);
+    let possible = lives.possible_counts(during);
+    if !possible.contains(&count) {
+        let (least, most) = possible.into_inner();
+        findings.violate(
+            Invariant::ListedOnce,
+            || format!("a count gives {count} anchors, but {least} to {most} existed meanwhile"),
+            || vec![during.evidence(format!("counted {count} anchors"))],
+        );
     }
 }
 

@@ -59,6 +59,7 @@ impl Watches {
             Action::Delete { id, .. } => (Some(id), None),
             Action::Get { .. }
             | Action::List { .. }
+            | Action::Count
             | Action::Nearest { .. }
             | Action::GetMap { .. }
             | Action::View { .. }

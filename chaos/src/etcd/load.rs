@@ -210,6 +210,7 @@ impl EtcdWorkload {
                 }
                 Action::Get { .. }
                 | Action::List { .. }
+                | Action::Count
                 | Action::Nearest { .. }
                 | Action::GetMap { .. }
                 | Action::View { .. }

@@ -133,6 +133,8 @@ pub enum Action {
         /// The anchor.
         id: u128,
     },
+    /// Count all anchors, page by page. The value that is found is their number.
+    Count,
 }
 
 /// A call that shows anchors to a user.
@@ -235,6 +237,7 @@ impl Action {
             Self::Update { request, .. } | Self::Delete { request, .. } => Some((*request, 0)),
             Self::Get { .. }
             | Self::List { .. }
+            | Self::Count
             | Self::Nearest { .. }
             | Self::GetMap { .. }
             | Self::View { .. }

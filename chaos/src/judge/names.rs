@@ -41,7 +41,7 @@ invariants! {
     SessionsKept "sessions_kept" "On any replica, a session reads its own writes, and never reads an older state than it has already seen.";
     NearestExact "nearest_exact" "A search for the nearest anchors returns the same anchors as a brute-force search.";
     ExpiryOnTime "expiry_on_time" "An anchor is visible until it expires and not afterwards, within the allowed clock offset.";
-    ListedOnce "listed_once" "A paged list returns each anchor exactly once, if the anchor existed during the whole listing.";
+    ListedOnce "listed_once" "A paged list or count includes each anchor exactly once, if the anchor existed during all of it.";
     WatchComplete "watch_complete" "A watch delivers every acknowledged change, or ends with an error that tells the client to start again.";
     WatchOrdered "watch_ordered" "A watch delivers each change once and in order for its anchor, and delivers only changes that happened.";
     WatchMirrorEqual "watch_mirror_equal" "After the faults end, a mirror that was built from a watch equals the stored anchors.";

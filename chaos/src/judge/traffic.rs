@@ -61,7 +61,11 @@ impl Traffic {
             self.writes.push(AckedWrite { start_ns, end_ns, client, shard, node, resolved });
         }
         // A list is many calls: its time is no call's.
-        self.count(operation, share, !matches!(operation.action, Action::List { .. }));
+        self.count(
+            operation,
+            share,
+            !matches!(operation.action, Action::List { .. } | Action::Count),
+        );
     }
 
     /// Takes an operation of an app. Its shards get too few writes for a gap between two of them to mean

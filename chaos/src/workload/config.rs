@@ -127,6 +127,8 @@ configs! {
         page_size: u32 = 50;
         /// Share of operations that list everything, in [0, 1); the others create and delete.
         list_share: f64 = 0.1;
+        /// Share of those that use an expression, an order or a count, in [0, 1). It needs format 8.
+        query_share: f64 = 0.0;
     }
 
     /// Writes, and watchers that mirror them.
@@ -274,7 +276,7 @@ impl WorkloadConfig {
             Self::List(c) => {
                 count("page_size", c.page_size, PAGE_SIZE_MAX)?;
                 at_most("anchors", c.anchors, ANCHORS_MAX)?;
-                in_unit(&[("list_share", c.list_share)])
+                in_unit(&[("list_share", c.list_share), ("query_share", c.query_share)])
             }
             Self::Watch(c) => {
                 count("watchers", c.watchers, CLIENTS_MAX)?;

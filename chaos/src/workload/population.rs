@@ -2,11 +2,12 @@
 
 use std::time::{Duration, SystemTime};
 
+use anchorhold_client::v1;
 use bytes::Bytes;
 use rand::Rng;
 
 use super::running::ClientTask;
-use super::wire::{Draft, Write};
+use super::wire::{Draft, PARITY, Write};
 use super::{ExpiryConfig, ListConfig, NearestConfig, SetConfig};
 use crate::clock::nanoseconds;
 use crate::history::{Action, Level, Outcome, Position};
@@ -110,13 +111,38 @@ pub(super) async fn list(
         create_in(&mut task, anywhere, &mut own).await?;
     }
     while task.turn().await {
-        if task.rng.random_bool(config.list_share) {
-            task.stage.list(task.number, config.page_size).await?;
+        let what: f64 = task.rng.random();
+        let all = v1::ListAnchorsRequest { page_size: config.page_size, ..Default::default() };
+        if what < config.list_share * config.query_share {
+            query(&mut task, all).await?;
+        } else if what < config.list_share {
+            task.stage.list(task.number, all).await?;
         } else {
             come_and_go(&mut task, anchors, anywhere, &mut own).await?;
         }
     }
     Ok(())
+}
+
+/// Asks for all anchors in one of the ways that summaries answer.
+async fn query(task: &mut ClientTask, mut all: v1::ListAnchorsRequest) -> anyhow::Result<()> {
+    let (stage, client) = (&task.stage, task.number);
+    let mut count = v1::CountAnchorsRequest::default();
+    match task.rng.random_range(0..5) {
+        0 => {
+            let expression = format!(r#"properties.{PARITY} = "0" OR properties.{PARITY} > 0"#);
+            all.filter = Some(v1::Filter { expression, ..Default::default() });
+            return stage.list(client, all).await;
+        }
+        1 => {
+            all.order_by = "create_time desc".to_owned();
+            return stage.list(client, all).await;
+        }
+        2 => count.group_by = format!("properties.{PARITY}"),
+        3 => count.tile_zoom = Some(3),
+        _ => {}
+    }
+    stage.count(client, count).await
 }
 
 /// Creates anchors that expire and reads them until a while after that.
@@ -197,6 +223,7 @@ fn expire_ns(action: &Action) -> u64 {
         | Action::Delete { .. }
         | Action::Get { .. }
         | Action::List { .. }
+        | Action::Count
         | Action::Nearest { .. }
         | Action::GetMap { .. }
         | Action::View { .. }

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anchorhold_client::{Client, ClientError, v1};
+use anchorhold_model::Version;
 use anyhow::Context as _;
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -236,10 +237,13 @@ impl Stage {
         self.record(Operation { client, start_ns, end_ns, resolved, served, action, outcome })
     }
 
-    /// Lists everything by page and records the answer as one operation.
-    pub(super) async fn list(&self, client: u32, page_size: u32) -> anyhow::Result<()> {
-        let start_ns = self.clock.now_ns();
-        let request = v1::ListAnchorsRequest { page_size, ..Default::default() };
+    /// Lists by page what must be all anchors, and records the answer as one operation.
+    pub(super) async fn list(
+        &self,
+        client: u32,
+        request: v1::ListAnchorsRequest,
+    ) -> anyhow::Result<()> {
+        let (start_ns, is_by_id) = (self.clock.now_ns(), request.order_by.is_empty());
         let mut pages = self.client.list_all(request);
         let mut rows = Some(Vec::new());
         let mut failure = None;
@@ -255,10 +259,26 @@ impl Stage {
             }
         }
         let end_ns = self.clock.now_ns();
+        // A history has no times of creation, so only the order of ids can be checked.
+        if let Some(rows) = rows.as_mut().filter(|_| !is_by_id) {
+            rows.sort_by_key(|row| row.id);
+        }
         let outcome = failure.unwrap_or_else(|| rows_outcome(rows, true));
         let action = Action::List { level: Level::Linearizable };
         let (resolved, served) = (false, Served::default());
         self.record(Operation { client, start_ns, end_ns, resolved, served, action, outcome })
+    }
+
+    /// Counts by page what must be all anchors, and records the answer as one operation.
+    pub(super) async fn count(
+        &self,
+        client: u32,
+        request: v1::CountAnchorsRequest,
+    ) -> anyhow::Result<()> {
+        let begun = (client, self.clock.now_ns());
+        let found = |value| Outcome::Found { version: Version::default(), value };
+        let answer = self.client.count_all(request).await.map(|it| (found(it.count), None));
+        self.record_read(begun, Action::Count, answer).map(drop)
     }
 
     /// Records a read that began at `start_ns` and has just ended. Returns whether it was answered.

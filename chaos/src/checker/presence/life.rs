@@ -1,6 +1,7 @@
 //! The lives of anchors.
 
 use std::collections::HashMap;
+use std::ops::RangeInclusive;
 
 use super::{During, Impossible};
 use crate::checker::version_order::id_text;
@@ -166,6 +167,13 @@ impl Lives {
     /// All that were acknowledged, deleted ones included.
     pub(super) fn acknowledged(&self) -> impl Iterator<Item = (u128, &Life)> {
         self.lives.iter().filter_map(|life| Some((life.id?, life)))
+    }
+
+    /// From those that were there during all of that time, to those that may have been at some moment.
+    pub(super) fn possible_counts(&self, during: During) -> RangeInclusive<u64> {
+        let certain = self.lives.iter().filter(|life| life.must_be_there(during));
+        let possible = self.lives.iter().filter(|life| life.cannot_be_there(during).is_none());
+        certain.count() as u64..=possible.count() as u64
     }
 
     /// Says which outcomes are not known.

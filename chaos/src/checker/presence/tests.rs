@@ -230,3 +230,21 @@ fn a_degree_on_the_equator_is_as_long_as_wgs84_says() {
     let pole = Position { latitude_deg: 90.0, longitude_deg: 0.0, height_m: 0.0 };
     assert!((ecef_m(pole)[2] - 6_356_752.314_245).abs() < 1e-3);
 }
+
+#[test]
+fn a_count_lies_between_the_anchors_that_must_and_that_may_exist() {
+    let counted = |count| {
+        let history = [
+            create(0, 10, 1),
+            create(0, 10, 2),
+            delete(20, 30, 2, Outcome::Deleted),
+            create(45, 55, 3),
+            create(70, 80, 4),
+            at(40, 60, Action::Count, found(count)),
+        ];
+        findings(&history, &[])
+    };
+    assert!(counted(1).broken.is_empty() && counted(2).broken.is_empty());
+    assert_broken(&counted(0), Invariant::ListedOnce);
+    assert_broken(&counted(3), Invariant::ListedOnce);
+}
