@@ -4,7 +4,7 @@
 """CPU time from a JPEG frame to a pose, beside OpenCV with poselib, each on one thread.
 
     python3 -m venv venv && venv/bin/pip install -r benches/requirements.txt
-    cargo build --release -p anchorhold-mapping -F benchmarks --example resolve_frames
+    cargo build --profile dist -p anchorhold-mapping -F benchmarks --example resolve_frames
     venv/bin/python benches/resolve_peers.py "$ANCHORHOLD_ARKIT_FLOOR"
 
 The anchor is hosted from 11 frames of one ARKit capture, and resolved from each frame of the other,
@@ -284,7 +284,7 @@ def parse_arguments() -> argparse.Namespace:
     options.add_argument(
         "--example",
         type=Path,
-        default=ROOT / "target/release/examples/resolve_frames",
+        default=ROOT / "target/dist/examples/resolve_frames",
         help="the build to measure (default: %(default)s)",
     )
     options.add_argument("--baseline", type=Path, help="another build of it, to compare with")

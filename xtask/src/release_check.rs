@@ -49,7 +49,7 @@ const INPUTS: [&str; 7] = [
 const BUILDS: [(&str, &[&str]); 3] = [
     ("build --release --locked --manifest-path benches/etcd-writes/Cargo.toml", &["write_peers"]),
     (
-        "build --release --locked --features benchmarks --examples \
+        "build --profile dist --locked --features benchmarks --examples \
          -p anchorhold-localization -p anchorhold-mapping -p anchorhold-photos",
         &["resolve_peers", "/examples/"],
     ),
@@ -82,10 +82,10 @@ const FIGURES: [&str; 33] = [
     "benches/heal.py --binary BINARY --maps 200",
     "benches/heal.py --binary BINARY",
     "benches/resolve_peers.py --rounds 3",
-    "target/release/examples/forest_throughput",
-    "target/release/examples/localize_speed",
-    "target/release/examples/scenes $ANCHORHOLD_SCENES/herz-jesu $ANCHORHOLD_SCENES/lund",
-    "target/release/examples/aliked_speed $ANCHORHOLD_TEST_WEIGHTS",
+    "target/dist/examples/forest_throughput",
+    "target/dist/examples/localize_speed",
+    "target/dist/examples/scenes $ANCHORHOLD_SCENES/herz-jesu $ANCHORHOLD_SCENES/lund",
+    "target/dist/examples/aliked_speed $ANCHORHOLD_TEST_WEIGHTS",
     "BINARY plan simulate --nodes 90 --shards 90000 \
      --event kill-zone,return-zone,fail-rack,add-nodes",
     "BINARY chaos idle",
