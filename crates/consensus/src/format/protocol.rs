@@ -9,9 +9,9 @@ use anchorhold_proto::peer_v1::ProtocolRange;
 /// The protocol versions that this build speaks. Version 1 has no fence, so a node that speaks it
 /// would let a failed-over region back in. A node offers those from its format stamp on, so one
 /// with the data of release 0.1.0 offers 2. A peer must also offer [`PREVIOUS`] or a later one.
-pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: FORMAT_8 };
+pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: FORMAT_9 };
 /// The newest version of the previous release, which is the oldest that may be a peer.
-const PREVIOUS: u32 = FORMAT_7;
+const PREVIOUS: u32 = FORMAT_8;
 
 /// The format of release 0.2.0. A feature names the format that brought it, never the newest one: it
 /// must go on working while a later upgrade is not finalized.
@@ -26,6 +26,8 @@ pub const FORMAT_6: u32 = 6;
 pub const FORMAT_7: u32 = 7;
 /// The format of release 0.7.0.
 pub const FORMAT_8: u32 = 8;
+/// The format of release 0.8.0.
+pub const FORMAT_9: u32 = 9;
 
 /// Why two nodes cannot talk. The text reads the same in the logs of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
