@@ -101,14 +101,29 @@ async function gzip(bytes: Uint8Array<ArrayBuffer>): Promise<Uint8Array<ArrayBuf
   return new Uint8Array(await new Response(new Blob([bytes]).stream().pipeThrough(new CompressionStream("gzip"))).arrayBuffer());
 }
 
+/** What `fetch` uses of a dispatcher of undici, the HTTP client of Node.js. */
+interface Dispatcher {
+  dispatch(options: object, handler: object): unknown;
+  isMockActive?: boolean | undefined;
+}
+
+/** undici keeps one global dispatcher for each version of its handlers' interface. The symbols are undocumented. */
+function globalDispatcher(version: 1 | 2): Dispatcher | undefined {
+  return Reflect.get(globalThis, Symbol.for(`undici.globalDispatcher.${version}`)) as Dispatcher | undefined;
+}
+
 /**
- * Keeps the `fetch` of Node.js on HTTP/1.1. Since version 26 it prefers HTTP/2, where the copies of a request share a frozen connection,
- * and where aborting them can crash the process. The symbol, which is undocumented, holds the global dispatcher without HTTP/2.
+ * Keeps the `fetch` of Node.js on HTTP/1.1. Since version 26 (undici 8) it prefers HTTP/2, where the copies of a request share a frozen
+ * connection, and where aborting them can crash the process. Requests still go to the dispatcher that `fetch` would choose.
  */
-function http1Options(): { dispatcher?: unknown } {
-  // Node.js sets the symbol when `Response` is first read.
-  const dispatcher: unknown = typeof Response === "function" && Reflect.get(globalThis, Symbol.for("undici.globalDispatcher.1"));
-  return dispatcher ? { dispatcher } : {};
+function http1Options(): { dispatcher?: Dispatcher } {
+  // Node.js sets the symbols when `Response` is first read.
+  const [current, legacy] = typeof Response === "function" ? [globalDispatcher(2), globalDispatcher(1)] : [];
+  if (!current || !legacy) return {};
+  // An app may have installed the `fetch` of another undici, so only the handler shows which version calls.
+  const dispatch = (options: object, handler: object): unknown =>
+    "onRequestStart" in handler ? current.dispatch({ ...options, allowH2: false }, handler) : legacy.dispatch(options, handler);
+  return { dispatcher: { dispatch, isMockActive: current.isMockActive === true || legacy.isMockActive } };
 }
 
 /** The answer of a node of 0.2.0 to a compressed request. */

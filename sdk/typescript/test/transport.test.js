@@ -68,6 +68,22 @@ test("requests go through the app's global dispatcher, and never allow HTTP/2", 
   if (parseInt(process.versions.node) >= 26) assert.equal(dispatch.mock.calls[0].arguments[0].allowH2, false);
 });
 
+test("calls work beside the global dispatcher of undici 5 or 6, which refuses the handlers of undici 8", async (t) => {
+  const { client } = await scripted(t, [ANCHOR], { retry: false });
+  await client.getAnchor("a");
+  // Their `setGlobalDispatcher` replaces only this one.
+  const symbol = Symbol.for("undici.globalDispatcher.1");
+  const builtIn = globalThis[symbol];
+  t.after(() => (globalThis[symbol] = builtIn));
+  globalThis[symbol] = {
+    dispatch(options, handler) {
+      if (typeof handler.onError !== "function") throw new TypeError("invalid onError method");
+      return builtIn.dispatch(options, handler);
+    },
+  };
+  assert.equal((await client.getAnchor("a")).id, "a");
+});
+
 test("a token function's error keeps its reason", async (t) => {
   const blocked = new AnchorholdError({ code: "permission_denied", reason: "SUBJECT_BLOCKED", message: "", retry: "never", outcome: "not_applied" });
   const { client } = await scripted(t, [ANCHOR], { token: () => Promise.reject(blocked) });
