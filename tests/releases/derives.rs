@@ -49,6 +49,10 @@ implement! {
     admin_v1::FailoverRecord: Clone, Eq, Hash, PartialEq;
     admin_v1::FinalizeClusterRequest: Clone, Copy, Eq, Hash, PartialEq;
     admin_v1::FinalizeClusterResponse: Clone, Eq, Hash, PartialEq;
+    admin_v1::Finding: Clone, Eq, Hash, PartialEq;
+    admin_v1::FindingCode: Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd;
+    admin_v1::FindingSeverity: Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd;
+    admin_v1::FindingSubject: Clone, Eq, Hash, PartialEq;
     admin_v1::FinishRestoreRequest: Clone, Eq, Hash, PartialEq;
     admin_v1::FinishRestoreResponse: Clone, Copy, Eq, Hash, PartialEq;
     admin_v1::GetAccountRequest: Clone, Eq, Hash, PartialEq;
@@ -185,6 +189,7 @@ implement! {
     v1::Accuracy: Clone, Copy, PartialEq;
     v1::AccuracyWidening: Clone, Copy, PartialEq;
     v1::Anchor: Clone, PartialEq;
+    v1::AnchorGroup: Clone, PartialEq;
     v1::AnchorIds: Clone, Eq, Hash, PartialEq;
     v1::BatchCreateAnchorsRequest: Clone, PartialEq;
     v1::BatchCreateAnchorsResponse: Clone, PartialEq;
@@ -207,6 +212,8 @@ implement! {
     v1::ConfirmAccessRequest: Clone, Copy, Eq, Hash, PartialEq;
     v1::ConfirmAccessResponse: Clone, Eq, Hash, PartialEq;
     v1::Consistency: Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd;
+    v1::CountAnchorsRequest: Clone, PartialEq;
+    v1::CountAnchorsResponse: Clone, PartialEq;
     v1::CreateAnchorRequest: Clone, PartialEq;
     v1::CreateAnchorResponse: Clone, PartialEq;
     v1::CreateTokenRequest: Clone, PartialEq;

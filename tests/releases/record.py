@@ -74,12 +74,14 @@ class Cluster:
         self.peers = {name: free_address() for name in NODES}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         (root / "admin.key").write_text(ADMIN_KEY)
-        dial = "".join(f'"{name}.invalid:6481" = "{at}"\n' for name, at in self.peers.items())
+        hosts = {**self.peers, "f0": self.peers["f1"]}
+        dial = "".join(f'"{name}.invalid:6481" = "{at}"\n' for name, at in hosts.items())
         (root / "node.toml").write_text(
             f"[peer_dial]\n{dial}[consensus]\nsnapshot_entries = 25\nsnapshot_entries_kept = 5\n"
         )
 
-    def start(self, name: str) -> None:
+    def start(self, name: str, host: str | None = None) -> None:
+        """Starts a node that advertises `HOST.invalid`, by default with its own name."""
         seed = next(iter(self.processes), None)
         first = f"--join={seed}.invalid:6481" if seed else "--bootstrap=release"
         command = [
@@ -88,7 +90,7 @@ class Cluster:
             *(f"--data-dir={name}", f"--zone={name[0]}", f"--http-address={free_address()}"),
             *(f"--client-address={self.clients[name]}", f"--peer-address={self.peers[name]}"),
             f"--region={'south' if name in SOUTH else 'local'}",
-            f"--peer-advertised={name}.invalid:6481",
+            f"--peer-advertised={host or name}.invalid:6481",
             f"--client-advertised={self.clients[name]}",
         ]
         self.processes[name] = subprocess.Popen(command, cwd=self.root, stdin=subprocess.PIPE)
@@ -244,7 +246,10 @@ def record_data(cluster: Cluster) -> None:
     cluster.start("a1")
     cluster.run("node", "decommission", "n1", "--wait")
     cluster.stop("a0", signal.SIGTERM)
-    for name in SOUTH:
+    # f1 moves, so that its directory remembers two addresses.
+    cluster.start("f1", host="f0")
+    cluster.stop("f1", signal.SIGTERM)
+    for name in reversed(SOUTH):
         cluster.start(name)
     cluster.run("region", "pair", "local", "south", "--wait")
     reader = cluster.json("account", "key", "create", "app", "--name=kiosk", "--role=reader")

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use crate::step::{Done, cargo_for_release, command, optional_command};
 
 /// The commit of the release that a cluster can be upgraded from node by node.
-const PREVIOUS: &str = "eb5b640";
+const PREVIOUS: &str = "c7ae13a";
 
 /// Runs `buf breaking` against each recorded descriptor set.
 ///

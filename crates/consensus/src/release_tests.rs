@@ -36,7 +36,8 @@ fn recorded_peer_messages_keep_their_bytes() {
         include_str!("../../../tests/releases/187d487/consensus.tsv"),
         include_str!("../../../tests/releases/faa8318/consensus.tsv"),
         include_str!("../../../tests/releases/0eb199f/consensus.tsv"),
-        include_str!("../../../tests/releases/eb5b640/consensus.tsv")
+        include_str!("../../../tests/releases/eb5b640/consensus.tsv"),
+        include_str!("../../../tests/releases/c7ae13a/consensus.tsv")
     ));
     call::<CatalogCommand>(&mut all);
     call::<health_check::VitalsCall>(&mut all);
@@ -49,6 +50,7 @@ fn recorded_peer_messages_keep_their_bytes() {
     call::<recovery::call::RecoveryCall>(&mut all);
     call::<pair::PairLogCall>(&mut all);
     message::<Delays>(&mut all, "Delays");
+    message::<(Delays, u64)>(&mut all, "ProbeResponse");
     message::<wire::VoteMessage>(&mut all, "VoteMessage");
     message::<wire::VoteAnswer>(&mut all, "VoteAnswer");
     message::<wire::AppendAnswer>(&mut all, "AppendAnswer");

@@ -21,7 +21,6 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::format::protocol::FORMAT_8;
 use crate::format::types::{AppendRequest, LogId};
 use crate::format::wire::{
     self, AppendAnswer, AppendMessage, MessageKind, ReadIndexMessage, TransferMessage, VoteAnswer,
@@ -116,13 +115,11 @@ fn response(question: &LinkMessage, result: Result<Bytes, String>) -> LinkMessag
 
 /// A padded probe gets its padding back, and any other this node's delays and the catalog's applied index.
 fn answer_probe(host: &Host, probe: &LinkMessage) -> LinkMessage {
-    let content = if !probe.content.is_empty() {
-        probe.content.clone()
-    } else if host.protocol().has_format(FORMAT_8) {
+    let content = if probe.content.is_empty() {
         let applied = host.catalog_replica().status().applied_index.unwrap_or(0);
         wire::encode(&(host.fitness().delays(), applied))
     } else {
-        wire::encode(&host.fitness().delays())
+        probe.content.clone()
     };
     answer_to(probe, MessageKind::Answer, content)
 }

@@ -156,12 +156,8 @@ impl Peers {
             protocol: Some(self.stamp.range()),
             region,
             failovers,
-            process_id: if protocol::FORMAT_8 <= self.stamp.version() {
-                self.process_id
-            } else {
-                0
-            },
-            move_time_ms: 0,
+            process_id: self.process_id,
+            ..PeerHello::default()
         }
     }
 

@@ -114,7 +114,7 @@ pub enum NodeRequest {
     CheckCatalog,
     /// The last key set of the OIDC issuer with this URL and audience.
     IssuerKeys(String, String),
-    /// Pass a survey's request on to a node that the sender does not reach. Needs format 8.
+    /// Pass a survey's request on to a node that the sender does not reach.
     RelaySurvey(NodeId, SurveyRequest),
 }
 
@@ -196,7 +196,7 @@ pub enum NodeReply {
     ExtendedStatus(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>),
     /// To `IssuerKeys`: a `StoredKeySet` as JSON, if the node has one.
     IssuerKeys(Option<String>),
-    /// As `ExtendedStatus`, if the node has findings. Each is a serialized `Finding`. Needs format 8.
+    /// As `ExtendedStatus`, if the node has findings. Each is a serialized `Finding`.
     StatusWithFindings(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>, Vec<Vec<u8>>),
 }
 

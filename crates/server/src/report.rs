@@ -44,10 +44,10 @@ pub struct NodeReport {
     pub clock_offset_ms: Option<i64>,
     /// What the last round of scrubbing found damaged, for people.
     pub damage: Vec<String>,
-    /// Its findings before format 8.
+    /// Its findings, if it runs release 0.7.0 before format 8.
     #[serde(rename = "tls")]
     pub sentences: Sentences,
-    /// Its findings from format 8 on. They are sent beside the report, because the encoding of a released
+    /// Its findings. They are sent beside the report, because the encoding of a released
     /// type is fixed.
     #[serde(skip)]
     pub findings: Vec<Finding>,
@@ -63,7 +63,7 @@ pub struct NodeReport {
     pub replicas: BTreeMap<ShardId, Arc<ReplicaReport>>,
 }
 
-/// A node's findings as release 0.6.0 reads them.
+/// A node's findings as release 0.7.0 sends them before format 8.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sentences {
     /// What needs attention.

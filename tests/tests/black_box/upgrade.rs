@@ -19,8 +19,8 @@ use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use serde_json::Value;
 
 /// The recorded releases, newest first.
-const COMMITS: [&str; 7] =
-    ["eb5b640", "0eb199f", "faa8318", "187d487", "30087d7", "5c42b09", "c85054f"];
+const COMMITS: [&str; 8] =
+    ["c7ae13a", "eb5b640", "0eb199f", "faa8318", "187d487", "30087d7", "5c42b09", "c85054f"];
 
 fn release(commit: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("releases").join(commit)
@@ -88,11 +88,14 @@ pub(crate) fn prepare(directory: &Path, topology: Topology, settings: &str) -> P
         is_temporary: false,
     })
     .unwrap();
-    // The recorded nodes know each other by these names. a1 has taken the place of a0.
+    // The recorded nodes know each other by these names. a1 has taken the place of a0, and f1 was once at f0.
     let nodes = cluster.state().unwrap().nodes;
     let mut config = format!("[peer_dial]\n\"a0.invalid:6481\" = \"{}\"\n", nodes[0].peer_address);
     for node in nodes {
         config += &format!("\"{}.invalid:6481\" = \"{}\"\n", node.name, node.peer_address);
+        if node.name == "f1" {
+            config += &format!("\"f0.invalid:6481\" = \"{}\"\n", node.peer_address);
+        }
         cluster.set_extras(&node.name, NodeExtras { joins: true, ..NodeExtras::default() });
     }
     fs::write(directory.join("node.toml"), config + settings).unwrap();
@@ -236,6 +239,21 @@ async fn check_conversion(cluster: &ProcessCluster, directory: &Path) {
     assert!(files(&directory.join("maps-converted")) == recorded, "converted feature maps");
 }
 
+/// The node that had moved adds this start to its recorded runs.
+async fn check_runs(cluster: &ProcessCluster, directory: &Path) {
+    let nodes = cluster.state().unwrap().nodes;
+    let own = nodes.iter().find(|node| node.name == "f1").unwrap().peer_address.to_string();
+    until("the runs are noted", || async {
+        let runs = fs::read_to_string(directory.join("f1/runs")).unwrap();
+        // A checksum follows the first line.
+        let runs: Vec<Value> = serde_json::from_str(runs.lines().next().unwrap()).unwrap();
+        let mut addresses = Vec::from_iter(runs.iter().map(|run| run["address"].as_str().unwrap()));
+        addresses.dedup();
+        if addresses == ["f0.invalid:6481", "f1.invalid:6481", &own] { Ok(()) } else { Err(runs) }
+    })
+    .await;
+}
+
 /// The data format of a node's directory.
 fn stamp(directory: &Path, node: &str) -> u64 {
     let Ok(stamp) = fs::read(directory.join(node).join("format")) else { return 1 };
@@ -274,10 +292,13 @@ async fn check_data(directory: &Path) {
     for node in &nodes {
         assert_eq!(directory.join(&node.name).join("maps").exists(), 7 <= recorded);
     }
+    if 8 <= recorded {
+        check_runs(&cluster, directory).await;
+    }
     run(&["cluster", "finalize"]).unwrap();
     check_conversion(&cluster, directory).await;
     for node in &nodes {
-        assert_eq!(stamp(directory, &node.name), 8, "{}", node.name);
+        assert_eq!(stamp(directory, &node.name), 9, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
         assert!(!log.contains("damaged"), "{log}");
     }
@@ -392,9 +413,9 @@ async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) 
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
-async fn the_continuous_backups_of_releases_0_4_to_0_6_restore_with_their_blocks_and_erasures() {
+async fn the_continuous_backups_of_releases_0_4_to_0_7_restore_with_their_blocks_and_erasures() {
     let _permit = reserve_nodes(3).await;
-    for commit in ["faa8318", "0eb199f", "eb5b640"] {
+    for commit in ["faa8318", "0eb199f", "eb5b640", "c7ae13a"] {
         let (cluster, directory) = restore_backup_of(commit).await;
         check_format_4(&cluster, directory.path());
         check_block(&cluster, directory.path());

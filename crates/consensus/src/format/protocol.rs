@@ -40,8 +40,8 @@ pub(crate) enum ProtocolError {
     Unversioned,
     /// The peer is older than the previous release.
     #[error(
-        "a node runs a release older than 0.6.0, which cannot be in one cluster with 0.7.0: \
-         upgrade all nodes to 0.6.0 first, one release at a time, or stop all nodes, replace the \
+        "a node runs a release older than 0.7.0, which cannot be in one cluster with 0.8.0: \
+         upgrade all nodes to 0.7.0 first, one release at a time, or stop all nodes, replace the \
          binary, and start all nodes"
     )]
     TooOld,
@@ -99,18 +99,18 @@ mod tests {
     fn releases_before_the_previous_one_are_refused_with_the_upgrade_path() {
         for stamp in SUPPORTED.min..=SUPPORTED.max {
             let own = ProtocolRange { min: stamp, ..SUPPORTED };
-            for max in 2..=6 {
+            for max in 2..=7 {
                 let error = negotiate(own, Some(ProtocolRange { min: 2, max })).unwrap_err();
-                assert!(error.to_string().contains("upgrade all nodes to 0.6.0 first"), "{error}");
+                assert!(error.to_string().contains("upgrade all nodes to 0.7.0 first"), "{error}");
             }
         }
     }
 
     #[test]
     fn the_previous_release_and_this_one_are_accepted_with_data_of_any_earlier_format() {
-        for stamp in 2..=7 {
+        for stamp in 2..=8 {
             let own = ProtocolRange { min: stamp, ..SUPPORTED };
-            assert_eq!(negotiate(own, Some(ProtocolRange { min: stamp, max: 7 })), Ok(7));
+            assert_eq!(negotiate(own, Some(ProtocolRange { min: stamp, max: 8 })), Ok(8));
             assert_eq!(negotiate(own, Some(own)), Ok(SUPPORTED.max));
         }
     }

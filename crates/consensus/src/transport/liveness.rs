@@ -240,7 +240,7 @@ impl Peer {
 }
 
 impl Peers {
-    /// Whether padded probes and receipts are in use. Release 0.6.0 sends no receipt before format 7.
+    /// Whether padded probes and receipts are in use. Release 0.7.0 sends no receipt before format 7.
     pub(crate) fn has_receipts(&self) -> bool {
         FORMAT_7 <= self.stamp.version()
     }

@@ -5,14 +5,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anchorhold_consensus::{
-    BrokenReplica, FORMAT_7, FORMAT_8, MapRepair, MapRetention, Replica, Role,
-};
+use anchorhold_consensus::{BrokenReplica, FORMAT_7, MapRepair, MapRetention, Replica, Role};
 use anchorhold_model::ShardId;
 use anchorhold_model::ShardState;
 
 use super::Core;
-use crate::report::finding::{Code, Finding, Subject, notice, on_shards, problem, to_sentences};
+use crate::report::finding::{Code, Finding, Subject, notice, on_shards, problem};
 use crate::report::{
     NodeReport, ReplicaReport, ReportDifference, ReportExtension, ReportMark, Sentences,
 };
@@ -32,10 +30,6 @@ impl Core {
         let broken = broken.map(|one| (one.descriptor.shard_id, Arc::new(report_broken(one))));
         let fitness = self.host.fitness_report();
         let log = self.log.stats();
-        let (mut findings, mut sentences) = (findings(self), Sentences::default());
-        if !self.host.protocol().has_format(FORMAT_8) {
-            (sentences.problems, sentences.notices) = to_sentences(&std::mem::take(&mut findings));
-        }
         let maps = super::damaged_maps::describe(&MapRepair(&self.host).damaged());
         let kept_bytes = MapRetention(&self.host).kept().bytes();
         let report = NodeReport {
@@ -48,8 +42,8 @@ impl Core {
             troubles: fitness.troubles,
             clock_offset_ms: fitness.clock_offset_ms,
             damage: [self.damage.lock().clone(), self.missing_files.lock().clone(), maps].concat(),
-            sentences,
-            findings,
+            sentences: Sentences::default(),
+            findings: findings(self),
             seen: self.seen.lock().clone(),
             fsyncs: log.fsyncs,
             fsync_micros: log.fsync_micros,

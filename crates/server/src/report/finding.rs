@@ -52,7 +52,7 @@ pub(crate) fn to_sentences(findings: &[Finding]) -> (Vec<String>, Vec<String>) {
     (messages(true), messages(false))
 }
 
-/// Decodes the sentences of release 0.6.0, which nodes also send each other before format 8. Only the
+/// Decodes the sentences of release 0.6.0, which 0.7.0 also sends its peers before format 8. Only the
 /// two kinds that its commands recognize get a code. Nothing else may read a message.
 pub fn from_sentences(problems: &[String], notices: &[String]) -> Vec<Finding> {
     let issuer = |sentence: &str| {

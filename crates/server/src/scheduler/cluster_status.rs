@@ -129,7 +129,7 @@ impl Survey {
     fn add_quorum_loss(&self, shard: &ShardSurvey<'_>, loss: &mut QuorumLoss) {
         let is_missing = |node| {
             let replica = shard.replicas.get(&node);
-            !self.is_up(node) && !self.links.reached_by.contains_key(&node)
+            !self.is_up(node)
                 || replica
                     .is_some_and(|it| it.stopped || it.problem.is_some() && shard.leader.is_none())
         };
@@ -145,14 +145,10 @@ impl Survey {
     pub(crate) fn availability(&self, shard: &ShardSurvey<'_>) -> Availability {
         let mut loss = QuorumLoss::default();
         self.add_quorum_loss(shard, &mut loss);
-        // A leader that only others reach cannot say so here, but its followers do.
-        let newest = shard.replicas.values().max_by_key(|it| (it.term, it.leader));
-        let unseen =
-            newest.and_then(|it| it.leader).filter(|it| self.links.reached_by.contains_key(it));
-        match unseen.or(shard.leader.map(|(node, _)| node)) {
+        match shard.leader {
             // Without a quorum a replica goes on calling itself the leader.
             _ if !loss.shards.is_empty() => Availability::QuorumLost,
-            Some(node) => Availability::Led(node),
+            Some((node, _)) => Availability::Led(node),
             None => Availability::Electing,
         }
     }

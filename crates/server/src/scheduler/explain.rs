@@ -37,9 +37,6 @@ impl Explainer<'_> {
                 return format!("the region's remaining disks would be over {percent} % full");
             }
             WhyNot::QuorumLost => "quorum lost: no majority of the voters is available",
-            WhyNot::NoLeader if !self.survey.links.reached_by.is_empty() => {
-                "no node that this one reaches leads the shard"
-            }
             WhyNot::NoLeader => "an election is in progress",
             WhyNot::OperatorInFlight => "another operator is changing the shard",
             WhyNot::RegionLost => "no node of the region is up",

@@ -37,9 +37,6 @@ pub(crate) struct Links {
     /// Nodes that sent their status, but did not answer a question about their links or their disk.
     /// No quorum may rely on them.
     pub(super) unchecked: BTreeSet<NodeId>,
-    /// Nodes that sent no status, each with another node that reaches it. From format 8 on, that one
-    /// passes the status on instead.
-    pub(super) reached_by: BTreeMap<NodeId, NodeId>,
     /// What keeps entries from arriving.
     pub(crate) delivery: Delivery,
     /// Of the nodes with TLS.

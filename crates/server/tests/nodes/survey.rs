@@ -100,16 +100,13 @@ async fn agreed(cluster: &Cluster, nodes: &[usize], code: Code) -> Verdicts {
     .await
 }
 
-/// Three nodes at a data format, whose leaders stay where they are, and an account's key.
-async fn start(format: u32) -> (Cluster, Network, String) {
+/// Three nodes whose leaders stay where they are, and an account's key.
+async fn start() -> (Cluster, Network, String) {
     let mut cluster = Cluster::start_with(3, |config| {
         config.placement.suspect_ms = 120_000;
         config.placement.leader_transfers_max = 0;
     })
     .await;
-    if format < 8 {
-        cluster.unfinalize(format).await;
-    }
     let key = cluster.account("one", 6).await;
     let network = Network::insert(&mut cluster).await;
     (cluster, network, key)
@@ -127,7 +124,7 @@ fn cut_beside_leaders(cluster: &Cluster, network: &Network) -> [usize; 3] {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: a voter counts as stalled only after 10 s"]
 async fn beside_a_cut_link_all_nodes_name_the_same_degraded_shards() {
-    let (cluster, network, key) = start(8).await;
+    let (cluster, network, key) = start().await;
     let [one, _, third] = cut_beside_leaders(&cluster, &network);
     // Also before the cut is noticed.
     let mut clusters = ClusterServiceClient::new(cluster.authorized(one, ADMIN_KEY));
@@ -145,25 +142,8 @@ async fn beside_a_cut_link_all_nodes_name_the_same_degraded_shards() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: waits until a cut link is noticed"]
-async fn before_finalizing_the_ends_of_a_cut_link_say_that_their_view_is_partial() {
-    let (cluster, network, _) = start(7).await;
-    let [one, other, third] = cut_beside_leaders(&cluster, &network);
-    let whole = agreed(&cluster, &[third], Code::LinkCut).await;
-    assert!(!has(&whole.findings, Code::PartialView));
-    // The catalog's leadership moves to the third node meanwhile.
-    let leaders = |found: &Verdicts| Vec::from_iter(found.shards[1..].iter().map(|it| it.0));
-    for end in [one, other] {
-        let found = agreed(&cluster, &[end], Code::PartialView).await;
-        assert_eq!((found.health, leaders(&found)), (Health::Degraded, leaders(&whole)));
-        assert!(has(&found.findings, Code::LinkCut));
-        let advice = format!("ask {}, which does", core(&cluster, third).place.node);
-        assert!(found.findings[0].message.ends_with(&advice), "{found:?}");
-    }
-}
-
-async fn check_a_sick_disk_a_partition_and_a_lost_zone(format: u32) {
-    let (mut cluster, network, _) = start(format).await;
+async fn all_nodes_agree_on_a_sick_disk_and_a_lost_zone_and_one_that_is_cut_off_says_so() {
+    let (mut cluster, network, _) = start().await;
     // Nothing is written, so only a probe finds it.
     stall_disk(cluster.dir(2));
     let found = agreed(&cluster, &[0, 1, 2], Code::DiskStalled).await;
@@ -188,17 +168,6 @@ async fn check_a_sick_disk_a_partition_and_a_lost_zone(format: u32) {
             (Health::Degraded, vec![false, false, true])
         );
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn all_nodes_agree_on_a_sick_disk_and_a_lost_zone_and_one_that_is_cut_off_says_so() {
-    check_a_sick_disk_a_partition_and_a_lost_zone(8).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: repeats the faults before finalizing"]
-async fn all_nodes_agree_on_a_sick_disk_and_a_lost_zone_before_finalizing() {
-    check_a_sick_disk_a_partition_and_a_lost_zone(7).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

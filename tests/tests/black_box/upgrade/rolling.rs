@@ -90,17 +90,6 @@ impl Upgrade {
             if 0 < done {
                 for endpoint in terminal.state().endpoints() {
                     terminal.fails(&format!("cluster finalize --endpoint {endpoint}"), 5, "");
-                    let remove = format!("anchor rm --where quality=2 --yes --endpoint {endpoint}");
-                    terminal.fails(&remove, 5, "NOT_FINALIZED");
-                    assert_ne!(
-                        terminal.json(&format!("anchor count --endpoint {endpoint}"))["anchors"],
-                        0
-                    );
-                    assert_ne!(
-                        terminal
-                            .stdout(&format!("export --changed-since 1h --endpoint {endpoint}")),
-                        ""
-                    );
                 }
             }
             let name = node.name;
@@ -138,13 +127,17 @@ impl Upgrade {
         terminal.eventually("cluster status --check").await;
     }
 
-    /// Each node serves the features of formats 3 to 7, and the backup goes on.
+    /// Each node serves the features of formats 3 to 8, and the backup goes on.
     async fn check_features(&self) {
         let terminal = &self.terminal;
         for endpoint in terminal.state().endpoints() {
             let run = |line: &str| terminal.json(&format!("{line} --endpoint {endpoint}"));
             let found = run(&format!("locate --radio {RADIO_TAG}"));
             assert!(found["anchors"].to_string().contains(&self.tagged), "{found}");
+
+            assert_eq!(run(&format!("anchor count --where tags:'{RADIO_TAG}'"))["anchors"], 1);
+            let oldest = run("anchor list --order-by create_time --limit 1");
+            assert!(oldest.to_string().contains(&self.tagged), "{oldest}");
 
             let token = run("token create ann --own");
             let own = client(vec![endpoint.clone()], token["token"].as_str().unwrap()).await;
@@ -255,7 +248,7 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
     {
         upgrade.roll(binary, kills_leaders).await;
     }
-    assert_eq!(terminal.json("cluster finalize")["data_format"], 8);
+    assert_eq!(terminal.json("cluster finalize")["data_format"], 9);
     upgrade.check_features().await;
     upgrade.kill_leader("b1").await;
 

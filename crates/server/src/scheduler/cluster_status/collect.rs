@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_8, NodeLiveness, PeerTimeout, Trouble};
+use anchorhold_consensus::{PeerTimeout, Trouble};
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::{CatalogState, NodeState};
 use futures::StreamExt as _;
@@ -34,8 +34,6 @@ struct Answers {
     delivery: Option<DeliveryReport>,
     is_disk_stalled: Option<bool>,
     settings: Option<BTreeMap<String, String>>,
-    /// A node that reaches it, and may not pass requests on before format 8.
-    reached_by: Option<NodeId>,
     /// Whether it has answered no direct request, although it is not known to be silent.
     is_only_relayed: bool,
 }
@@ -125,7 +123,7 @@ impl Collector<'_> {
                 (via, self.by_route(node, via).await)
             });
         }
-        let (mut best, mut reached_by) = (Answers::default(), None);
+        let mut best = Answers::default();
         // No node reports a link that was cut a moment ago, so only the direct request shows that.
         let mut is_direct_reached = was_silent.then_some(true);
         while (best.rank().contains(&false) || is_direct_reached.is_none())
@@ -134,21 +132,13 @@ impl Collector<'_> {
             if via.is_none() {
                 is_direct_reached.get_or_insert(answers.report.is_some());
             }
-            reached_by = reached_by.max(answers.reached_by);
             best = std::cmp::max_by_key(best, answers, Answers::rank);
         }
-        Answers { reached_by, is_only_relayed: is_direct_reached == Some(false), ..best }
+        Answers { is_only_relayed: is_direct_reached == Some(false), ..best }
     }
 
     async fn by_route(&self, node: NodeId, via: Option<NodeId>) -> Answers {
         let (core, timeout) = (self.core, PeerTimeout::from(REPORT_TIMEOUT));
-        if let Some(via) = via.filter(|_| !core.host.protocol().has_format(FORMAT_8)) {
-            let reply = core.ask_node(via, &NodeRequest::RoundTrip { to: node }, timeout).await;
-            // So small a request also reaches a blocked node.
-            let reaches = matches!(reply, Ok(NodeReply::RoundTrip(Some(_))))
-                && !NodeLiveness(&core.host).is_blocked(node);
-            return Answers { reached_by: reaches.then_some(via), ..Answers::default() };
-        }
         let ask = |request: SurveyRequest, timeout: PeerTimeout| async move {
             let request = via.map_or(request.into(), |_| NodeRequest::RelaySurvey(node, request));
             core.ask_node(via.unwrap_or(node), &request, timeout).await.ok()
@@ -219,8 +209,7 @@ fn relays(
 
 /// Adds a node's other answers to a survey that has all reports.
 fn add(survey: &mut Survey, node: NodeId, answers: Answers) {
-    let Answers { links, delivery, is_disk_stalled, settings, reached_by, is_only_relayed, .. } =
-        answers;
+    let Answers { links, delivery, is_disk_stalled, settings, is_only_relayed, .. } = answers;
     if let Some(report) = survey.poll.reports.get_mut(&node) {
         if links.is_none() || delivery.is_none() || is_disk_stalled.is_none() || is_only_relayed {
             survey.links.unchecked.insert(node);
@@ -228,9 +217,6 @@ fn add(survey: &mut Survey, node: NodeId, answers: Answers) {
         if is_disk_stalled == Some(true) && !report.troubles.contains(&Trouble::DiskStalled) {
             report.troubles.push(Trouble::DiskStalled);
         }
-    } else if let Some(via) = reached_by {
-        survey.links.reached_by.insert(node, via);
-        survey.links.cut.insert((node.min(survey.node), node.max(survey.node)));
     }
     if let Some(report) = links {
         survey.links.add(&survey.poll, node, report);

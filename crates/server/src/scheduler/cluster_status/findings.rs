@@ -77,8 +77,6 @@ impl Survey {
         });
         let cause = if !self.catalog.nodes.contains_key(&own) {
             "has yet to receive the catalog; ask another node".to_owned()
-        } else if let Some((unseen, via)) = self.links.reached_by.first_key_value() {
-            format!("does not reach {unseen}; ask {via}, which does")
         } else if self.reports.len() <= silent {
             let reached =
                 if self.reports.len() == 1 { "other node" } else { "majority of the nodes" };

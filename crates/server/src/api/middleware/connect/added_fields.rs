@@ -68,12 +68,13 @@ mod tests {
 
     #[test]
     fn before_finalize_no_response_has_a_field_that_the_previous_release_refuses() {
-        let releases: [(u32, &[u8]); 5] = [
+        let releases: [(u32, &[u8]); 6] = [
             (3, include_bytes!("../../../../../../tests/releases/30087d7/descriptor.binpb")),
             (4, include_bytes!("../../../../../../tests/releases/187d487/descriptor.binpb")),
             (5, include_bytes!("../../../../../../tests/releases/faa8318/descriptor.binpb")),
             (6, include_bytes!("../../../../../../tests/releases/0eb199f/descriptor.binpb")),
             (7, include_bytes!("../../../../../../tests/releases/eb5b640/descriptor.binpb")),
+            (8, include_bytes!("../../../../../../tests/releases/c7ae13a/descriptor.binpb")),
         ];
         for (format, release) in releases {
             let release = DescriptorPool::decode(release).unwrap();
