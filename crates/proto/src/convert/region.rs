@@ -180,6 +180,7 @@ fn sphere_from_wire(sphere: v1::Sphere) -> Result<RegionSpec, FieldError> {
 fn rectangle_from_wire(rectangle: v1::GeoRectangle) -> Result<RegionSpec, FieldError> {
     let v1::GeoRectangle { south_deg, west_deg, north_deg, east_deg, height_m_min, height_m_max } =
         rectangle;
+    let [west_deg, east_deg] = wrap_longitudes(west_deg, east_deg);
     for (field, value, bound) in [
         ("south_deg", south_deg, 90.0),
         ("north_deg", north_deg, 90.0),
@@ -208,6 +209,21 @@ fn rectangle_from_wire(rectangle: v1::GeoRectangle) -> Result<RegionSpec, FieldE
         is_full_circle: west_deg == -180.0 && east_deg == 180.0,
         height_m_min,
         height_m_max,
+    })
+}
+
+/// Brings the edges of a web map's view within ±180 degrees. Other edges stay as they are.
+fn wrap_longitudes(west_deg: f64, east_deg: f64) -> [f64; 2] {
+    if !west_deg.is_finite() || !east_deg.is_finite() || east_deg < west_deg {
+        return [west_deg, east_deg];
+    }
+    if 360.0 <= east_deg - west_deg {
+        return [-180.0, 180.0];
+    }
+    // Neither step rounds, so an edge that is within the range keeps its value.
+    [west_deg, east_deg].map(|edge| match edge % 360.0 {
+        rest if 180.0 < rest.abs() => rest - 360.0_f64.copysign(rest),
+        rest => rest,
     })
 }
 

@@ -358,6 +358,24 @@ fn a_rectangle_may_cross_the_antimeridian_or_reach_around() {
 }
 
 #[test]
+fn a_rectangle_takes_the_longitudes_of_a_web_map() {
+    for (west, east) in [(-210.9, 210.9), (0.0, 360.0), (400.0, 900.0), (f64::MIN, f64::MAX)] {
+        assert_eq!(rectangle(west, east), rectangle(-180.0, 180.0));
+    }
+    let edges = || (-24..=24).map(|step| f64::from(step) * 45.0);
+    for (west, east) in edges().flat_map(|west| edges().map(move |east| (west, east))) {
+        for longitude in (-8..=8).map(|step| f64::from(step) * 22.5).filter(|_| west <= east) {
+            let mut copies = (-4..=4).map(|turns| longitude + f64::from(turns) * 360.0);
+            let is_in_view = copies.any(|it| (west..=east).contains(&it));
+            let is_inside = rectangle(west, east).contains(&pose_at(0.0, longitude));
+            assert_eq!(is_inside, is_in_view, "{longitude} from {west} to {east}");
+        }
+    }
+    assert!(rectangle(0.1, 190.0).contains(&pose_at(0.0, 0.1)));
+    assert!(rectangle(-190.0, -0.1).contains(&pose_at(0.0, -0.1)));
+}
+
+#[test]
 fn a_pole_is_in_every_rectangle_that_reaches_it() {
     let rectangle = v1::GeoRectangle {
         south_deg: 80.0,
@@ -381,7 +399,11 @@ fn a_rectangle_of_numbers_that_make_no_sense_is_refused() {
     };
     assert_eq!(refused(|r| r.south_deg = 1.0), "geo_rectangle.north_deg");
     assert_eq!(refused(|r| r.north_deg = f64::NAN), "geo_rectangle.north_deg");
-    assert_eq!(refused(|r| r.west_deg = -181.0), "geo_rectangle.west_deg");
+    assert_eq!(refused(|r| r.west_deg = 181.0), "geo_rectangle.west_deg");
+    assert_eq!(refused(|r| r.east_deg = -181.0), "geo_rectangle.east_deg");
+    assert_eq!(refused(|r| r.west_deg = f64::NEG_INFINITY), "geo_rectangle.west_deg");
+    assert_eq!(refused(|r| r.east_deg = f64::INFINITY), "geo_rectangle.east_deg");
+    assert_eq!(refused(|r| r.east_deg = f64::NAN), "geo_rectangle.east_deg");
     assert_eq!(refused(|r| r.height_m_max = Some(f64::NAN)), "geo_rectangle.height_m_max");
     let swap = |r: &mut v1::GeoRectangle| (r.height_m_min, r.height_m_max) = (Some(1.0), Some(0.0));
     assert_eq!(refused(swap), "geo_rectangle.height_m_max");
