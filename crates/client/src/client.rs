@@ -402,7 +402,8 @@ impl Client {
         self.write(method::DELETE_FEATURE_MAP, target, &request, naming).await
     }
 
-    /// Lists one page of anchors.
+    /// Lists one page of anchors. To go on, even from another client, repeat the request with the
+    /// response's `next_page_token` as its `page_token`. Only an empty token ends the listing.
     ///
     /// # Errors
     /// As [`Client`] says.
@@ -415,7 +416,7 @@ impl Client {
         self.read(method::LIST_ANCHORS, read_target(None, request.read.as_ref()), &request).await
     }
 
-    /// Lists all anchors, page by page.
+    /// Lists all anchors, page by page, from the request's `page_token` on.
     pub fn list_all(&self, request: v1::ListAnchorsRequest) -> AnchorPages {
         AnchorPages::new(self.clone(), request)
     }
@@ -428,7 +429,7 @@ impl Client {
         &self,
         mut request: v1::CountAnchorsRequest,
     ) -> Result<v1::CountAnchorsResponse, ClientError> {
-        self.require(Some((features::FORMAT_8, "CountAnchors"))).await?;
+        self.require(features::of_count(&mut request)).await?;
         self.demand(&mut request.read)?;
         self.read(method::COUNT_ANCHORS, read_target(None, request.read.as_ref()), &request).await
     }

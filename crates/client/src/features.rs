@@ -3,8 +3,10 @@
 //! Over gRPC, release 0.2.0 skips the fields that it does not know: it would store a private anchor as
 //! public, or list every anchor for a filter by creator. So such a request is sent only after
 //! a node has listed the feature `format-4`. Release 0.6.0 skips expressions and orders, which need `format-8`.
+//! Release 0.7.0 refuses the newer syntax of expressions as mistakes, and misreads a quoted key in `group_by`.
 
-use anchorhold_proto::limits::{FEATURE_FORMAT_4, FEATURE_FORMAT_8};
+use anchorhold_proto::limits::{FEATURE_FORMAT_4, FEATURE_FORMAT_8, FEATURE_FORMAT_9};
+use anchorhold_proto::query::{Expression, Grouping};
 use anchorhold_proto::{Failure, Reason, admin_v1, v1};
 
 use crate::routes::Target;
@@ -22,8 +24,8 @@ pub(crate) struct Format {
 }
 
 pub(crate) const FORMAT_4: Format = Format { name: FEATURE_FORMAT_4, release: "release 0.3.0" };
-pub(crate) const FORMAT_8: Format =
-    Format { name: FEATURE_FORMAT_8, release: "a release after 0.6.0" };
+const FORMAT_8: Format = Format { name: FEATURE_FORMAT_8, release: "a release after 0.6.0" };
+const FORMAT_9: Format = Format { name: FEATURE_FORMAT_9, release: "release 0.8.0" };
 
 /// The newest format that a request needs, and what for; `None` if any will do.
 pub(crate) type Feature = Option<(Format, &'static str)>;
@@ -44,21 +46,40 @@ pub(crate) fn of_issuers<'a>(issuers: impl IntoIterator<Item = &'a admin_v1::Iss
 
 pub(crate) fn of_filter(filter: Option<&v1::Filter>) -> Feature {
     if !filter?.expression.is_empty() {
-        return Some((FORMAT_8, "a filter's expression"));
+        return of_syntax(filter).or(Some((FORMAT_8, "a filter's expression")));
     }
     let creator = (!filter?.creator.is_empty()).then_some((FORMAT_4, "the filter by creator"));
     creator.or((!filter?.linked_to.is_empty()).then_some((FORMAT_4, "the filter by link")))
 }
 
+fn of_syntax(filter: Option<&v1::Filter>) -> Feature {
+    let expression = Expression::parse(&filter?.expression).ok()?;
+    expression.needs_format_9().then_some((FORMAT_9, "this expression's syntax"))
+}
+
+/// Also takes the quotes off the key in `group_by`, where every release then reads the same key.
+pub(crate) fn of_count(request: &mut v1::CountAnchorsRequest) -> Feature {
+    if let Some(key) = Grouping::quoted_key(&request.group_by) {
+        let plain = format!("properties.{key}");
+        if Grouping::quoted_key(&plain).is_some() {
+            return Some((FORMAT_9, "grouping by a key that has quotes"));
+        }
+        request.group_by = plain;
+    }
+    of_syntax(request.filter.as_ref()).or(Some((FORMAT_8, "CountAnchors")))
+}
+
 pub(crate) fn of_listing(request: &v1::ListAnchorsRequest) -> Feature {
     let order = (!request.order_by.is_empty()).then_some((FORMAT_8, "an order"));
-    order.or(of_filter(request.filter.as_ref()))
+    let filter = request.filter.as_ref();
+    order.map_or_else(|| of_filter(filter), |order| of_syntax(filter).or(Some(order)))
 }
 
 pub(crate) fn of_localize(request: &v1::LocalizeRequest) -> Feature {
     // A cluster without format 4 has no links to filter.
     let linked = request.linked_filter.as_ref().filter(|it| !it.expression.is_empty());
-    of_filter(linked.or(request.filter.as_ref()))
+    let filter = request.filter.as_ref();
+    linked.and_then(|_| of_syntax(filter)).or_else(|| of_filter(linked.or(filter)))
 }
 
 pub(crate) fn of_quota(quota: Option<admin_v1::Quota>) -> Feature {
@@ -115,4 +136,23 @@ pub(crate) async fn require(
         format.release
     );
     Err(ClientError::refused(Failure::new(Reason::NotFinalized, message)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_count_is_sent_that_release_0_7_would_misread() {
+        for (group_by, sent, format) in [
+            ("properties.Asset Type", "properties.Asset Type", FEATURE_FORMAT_8),
+            ("properties.\"Asset Type\"", "properties.Asset Type", FEATURE_FORMAT_8),
+            ("properties.'\"a\"'", "properties.'\"a\"'", FEATURE_FORMAT_9),
+        ] {
+            let group_by = group_by.to_owned();
+            let mut request = v1::CountAnchorsRequest { group_by, ..Default::default() };
+            let (needed, _) = of_count(&mut request).unwrap();
+            assert_eq!((request.group_by.as_str(), needed.name), (sent, format));
+        }
+    }
 }

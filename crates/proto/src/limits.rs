@@ -48,6 +48,8 @@ pub const FILTER_TAGS_MAX: usize = 32;
 pub const EXPRESSION_BYTES_MAX: usize = 2_048;
 /// Comparisons in an expression, at most.
 pub const EXPRESSION_COMPARISONS_MAX: usize = 32;
+/// Values in one `IN` list of an expression, at most.
+pub const EXPRESSION_LIST_VALUES_MAX: usize = 100;
 /// Levels of parentheses and `NOT` in an expression, at most.
 pub const EXPRESSION_LEVELS_MAX: usize = 8;
 /// Groups in one page of a count, at most.

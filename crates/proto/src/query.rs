@@ -4,6 +4,7 @@
 
 mod expression;
 mod parser;
+mod warnings;
 mod decimal;
 mod summary;
 mod prefilter;
@@ -16,3 +17,4 @@ pub use order::{Order, RankQueue, SortKey};
 pub use parser::ExpressionError;
 pub use prefilter::{Candidate, Prefilter};
 pub use summary::{POSITION_ERROR_M, Summary};
+pub use warnings::expression_warnings;

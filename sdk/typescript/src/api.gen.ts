@@ -283,7 +283,7 @@ export interface CountAnchorsRequest {
   region?: Region;
   /** Only anchors that pass. */
   filter?: Filter;
-  /** Groups by `creator` or by `properties.KEY`, whose key is not quoted. Empty means no such groups. */
+  /** Groups by `creator` or by `properties.KEY`. Empty means no such groups. No key needs quotes, but it may have them as in an expression. Release 0.7.0 takes the quotes as a part of the key: leave them out unless GetServerInfo lists `format-9`. */
   groupBy: string;
   /** Groups by the Web Mercator tiles of this zoom, [0, 24], and counts only anchors on Earth. Those beyond 85.05 degrees of latitude belong to the first or last row of tiles. Not with `group_by`. */
   tileZoom?: number;
@@ -462,7 +462,7 @@ export interface Filter {
   linkedTo?: string;
   /** The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map. A node of 0.4.0 ignores this field, and refuses it in JSON. No such node is left once GetServerInfo lists the feature `format-6`. */
   featureMapFormat?: string;
-  /** A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority > 3`. Empty means none. Release 0.6.0 ignores this field over gRPC, and then every anchor passes: first check that GetServerInfo lists the feature `format-8`. A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>`, `>=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards; its escapes are `\\`, `\"`, `\'`, `\n`, `\r` and `\t`. A time is quoted RFC 3339, or a date, which means 00:00 UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` are written in capitals. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. */
+  /** A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority > 3`. Empty means none. Release 0.6.0 ignores this field over gRPC, and then every anchor passes: first check that GetServerInfo lists the feature `format-8`. A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>`, `>=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value in any case, and `FIELD IN ("A", "B")` tests for one of up to 100 values. These two need the feature `format-9`. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or a date, which means 00:00 UTC; a time without an offset is UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings. */
   expression?: string;
 }
 
@@ -500,15 +500,15 @@ export interface GeoPose {
   orientation?: Quaternion;
 }
 
-/** Everything between two parallels and two meridians. The edges belong to it. */
+/** Everything between two parallels and two meridians. The edges belong to it. If `west_deg` is not greater than `east_deg`, both may be any finite longitudes, as a web map gives them. A width of 360 degrees or more covers all longitudes, and a smaller one is wrapped. Release 0.7.0 refuses longitudes beyond ±180. */
 export interface GeoRectangle {
   /** Southern edge in degrees, [-90, 90]. */
   southDeg: number;
-  /** Western edge in degrees, [-180, 180]. */
+  /** Western edge in degrees. */
   westDeg: number;
   /** Northern edge in degrees, [south_deg, 90]. */
   northDeg: number;
-  /** Eastern edge in degrees, [-180, 180]. Smaller than `west_deg` if the rectangle crosses the antimeridian. -180 to 180 is all the way around. */
+  /** Eastern edge in degrees. If it is smaller than `west_deg`, the rectangle crosses the antimeridian, and both must be in [-180, 180]. -180 to 180 is all the way around. */
   eastDeg: number;
   /** Lowest ellipsoidal height in meters. Unset means no bound. */
   heightMMin?: number;

@@ -259,9 +259,13 @@ pub fn count_from_wire(
     mut request: v1::CountAnchorsRequest,
 ) -> Result<(ListSpec, Grouping), FieldError> {
     let (token, read) = (std::mem::take(&mut request.page_token), request.read.take());
+    let grouping = Grouping::from_wire(&request.group_by, request.tile_zoom)?;
+    // Release 0.7.0 reads a quoted key as another key, and so must not share its page tokens.
+    if let Grouping::Property(key) = &grouping {
+        request.group_by = format!("properties.{key}");
+    }
     let query = QueryHash::of("CountAnchors", account, &request.encode_to_vec());
-    let v1::CountAnchorsRequest { space, region, filter, group_by, tile_zoom, .. } = request;
-    let grouping = Grouping::from_wire(&group_by, tile_zoom)?;
+    let v1::CountAnchorsRequest { space, region, filter, tile_zoom, .. } = request;
     let list = v1::ListAnchorsRequest { space, region, filter, read, ..Default::default() };
     let mut list = list_from_wire(account, list)?;
     if tile_zoom.is_some() {

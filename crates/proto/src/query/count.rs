@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use anchorhold_model::{Anchor, AnchorId};
 use serde::{Deserialize, Serialize};
 
+use super::parser::unquote;
 use super::prefilter::Candidate;
 use super::summary::{FixedPosition, Summary, from_fixed};
 use crate::limits::{COUNT_GROUPS_MAX, PROPERTY_KEY_BYTES_MAX, TILE_ZOOM_MAX};
@@ -83,7 +84,8 @@ impl LeafTotals {
 
 impl Grouping {
     pub(crate) fn from_wire(group_by: &str, tile_zoom: Option<u32>) -> Result<Self, FieldError> {
-        let key = group_by.strip_prefix("properties.");
+        let unquoted = Self::quoted_key(group_by);
+        let key = unquoted.as_deref().or(group_by.strip_prefix("properties."));
         let key = key.filter(|key| (1..=PROPERTY_KEY_BYTES_MAX).contains(&key.len()));
         match (group_by, tile_zoom) {
             ("", None) => Ok(Self::Total),
@@ -98,6 +100,11 @@ impl Grouping {
                 FieldError::invalid("group_by", "must be `creator` or `properties.KEY`")
             }),
         }
+    }
+
+    /// The key of a `group_by` that has it in quotes. Release 0.7.0 takes the quotes as a part of the key.
+    pub fn quoted_key(group_by: &str) -> Option<String> {
+        unquote(group_by.strip_prefix("properties.")?).filter(|key| !key.is_empty())
     }
 
     /// Whether only a row tells an anchor's group.
@@ -255,9 +262,11 @@ impl Sums {
 #[cfg(test)]
 mod tests {
     use anchorhold_model::{AccountNumber, RequestId};
+    use prost::Message as _;
 
     use super::*;
-    use crate::convert::pose_from_wire;
+    use crate::QueryHash;
+    use crate::convert::{count_from_wire, pose_from_wire};
 
     /// Ascending, with so many in each tile of zoom 20.
     fn summaries(count: u32, per_tile: u32) -> Vec<Summary> {
@@ -291,6 +300,38 @@ mod tests {
             counts.add(grouping, &rest, &[])
         });
         (next, counts.last(), counts.into_wire())
+    }
+
+    #[test]
+    fn a_key_to_group_by_may_be_in_quotes() {
+        let long = "k".repeat(PROPERTY_KEY_BYTES_MAX);
+        let grouping = |written| Grouping::from_wire(&format!("properties.{written}"), None);
+        let quoted = [
+            ("\"Asset Type\"", "Asset Type"),
+            ("'addr:city'", "addr:city"),
+            (r#""caf\u00e9 \"a\"""#, "café \"a\""),
+            ("'\"a\"'", "\"a\""),
+            (&format!("'{long}'"), &long),
+        ];
+        let plain = ["Asset Type", "a.b", "5\"", "'s", "'a' or 'b'", "'a' ", " 'a'", "''", r"'\d'"];
+        for (written, key) in quoted.into_iter().chain(plain.map(|key| (key, key))) {
+            assert_eq!(grouping(written.to_owned()), Ok(Grouping::Property(key.to_owned())));
+        }
+        assert!(grouping(format!("'{long}k'")).is_err() && grouping(String::new()).is_err());
+    }
+
+    #[test]
+    fn a_count_by_a_quoted_key_has_the_page_tokens_of_the_plain_key() {
+        let request = |group_by: &str| v1::CountAnchorsRequest {
+            group_by: group_by.to_owned(),
+            ..Default::default()
+        };
+        let hash = |group_by| count_from_wire(1, request(group_by)).unwrap().0.query;
+        let in_0_7 =
+            |group_by| QueryHash::of("CountAnchors", 1, &request(group_by).encode_to_vec());
+        assert_eq!(hash("properties.a b"), in_0_7("properties.a b"));
+        assert_eq!(hash("properties.'a b'"), in_0_7("properties.a b"));
+        assert_ne!(hash("properties.'a b'"), in_0_7("properties.'a b'"));
     }
 
     #[test]

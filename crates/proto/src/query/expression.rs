@@ -1,4 +1,5 @@
-//! `Filter.expression` as a tree, and whether it holds for an anchor. `anchor.proto` has the grammar.
+//! `Filter.expression` as a tree, and whether it holds for an anchor. `docs/reference/queries.md` has
+//! the grammar.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -6,11 +7,11 @@ use std::sync::Arc;
 use anchorhold_model::{Alias, Anchor, Timestamp};
 
 use super::decimal::Decimal;
-use super::parser::{self, ExpressionError};
+use super::parser::{self, ExpressionError, Parsed};
 
 /// A checked expression.
 #[derive(Clone, Debug)]
-pub struct Expression(Arc<(String, Condition)>);
+pub struct Expression(Arc<(String, Parsed)>);
 
 #[derive(Debug)]
 pub(super) enum Condition {
@@ -21,6 +22,14 @@ pub(super) enum Condition {
     HasTag(String),
     Text(TextField, Comparator, String),
     Number(TextField, Comparator, Decimal),
+    /// The text has passed [`fold_case`].
+    Contains(TextField, String),
+    /// Both lists ascend.
+    In {
+        field: TextField,
+        texts: Vec<String>,
+        numbers: Vec<Decimal>,
+    },
     Quality(Comparator, f32),
     /// In nanoseconds since the Unix epoch.
     Time(TimeField, Comparator, i128),
@@ -34,7 +43,7 @@ pub(super) enum Field {
     Tags,
 }
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum TextField {
     Property(String),
     Alias,
@@ -64,7 +73,7 @@ impl Expression {
     /// # Errors
     /// What is wrong, and where.
     pub fn parse(text: &str) -> Result<Self, ExpressionError> {
-        parser::parse(text).map(|condition| Self(Arc::new((text.to_owned(), condition))))
+        parser::parse(text).map(|parsed| Self(Arc::new((text.to_owned(), parsed))))
     }
 
     /// The text that it was parsed from.
@@ -74,11 +83,16 @@ impl Expression {
 
     /// Whether it is true of an anchor.
     pub fn holds(&self, anchor: &Anchor) -> bool {
-        self.condition().holds(anchor)
+        self.condition().holds(anchor, &mut Vec::new())
+    }
+
+    /// Whether it has a spelling that release 0.7.0 refuses.
+    pub fn needs_format_9(&self) -> bool {
+        self.0.1.needs_format_9
     }
 
     pub(super) fn condition(&self) -> &Condition {
-        &self.0.1
+        &self.0.1.condition
     }
 }
 
@@ -91,11 +105,12 @@ impl PartialEq for Expression {
 impl Eq for Expression {}
 
 impl Condition {
-    fn holds(&self, anchor: &Anchor) -> bool {
+    /// `folded` keeps the values that were searched, so that each is folded once for an anchor.
+    fn holds<'a>(&'a self, anchor: &Anchor, folded: &mut Vec<(&'a TextField, String)>) -> bool {
         match self {
-            Self::And(parts) => parts.iter().all(|part| part.holds(anchor)),
-            Self::Or(parts) => parts.iter().any(|part| part.holds(anchor)),
-            Self::Not(part) => !part.holds(anchor),
+            Self::And(parts) => parts.iter().all(|part| part.holds(anchor, folded)),
+            Self::Or(parts) => parts.iter().any(|part| part.holds(anchor, folded)),
+            Self::Not(part) => !part.holds(anchor, folded),
             Self::IsSet(Field::Text(field)) => field.of(anchor).is_some(),
             Self::IsSet(Field::Time(field)) => field.of(anchor).is_some(),
             Self::IsSet(Field::Quality) => anchor.quality.is_some(),
@@ -108,6 +123,18 @@ impl Condition {
                 let value = field.of(anchor).and_then(Decimal::parse);
                 value.is_some_and(|it| comparator.accepts(it.compare(number)))
             }
+            Self::Contains(field, text) => field.of(anchor).is_some_and(|value| {
+                let at =
+                    folded.iter().position(|(known, _)| *known == field).unwrap_or_else(|| {
+                        folded.push((field, fold_case(value)));
+                        folded.len() - 1
+                    });
+                folded[at].1.contains(text.as_str())
+            }),
+            Self::In { field, texts, numbers } => field.of(anchor).is_some_and(|value| {
+                texts.binary_search_by(|text| text.as_str().cmp(value)).is_ok()
+                    || is_among(value, numbers)
+            }),
             Self::Quality(comparator, quality) => {
                 let ordering = anchor.quality.and_then(|it| it.partial_cmp(quality));
                 ordering.is_some_and(|it| comparator.accepts(it))
@@ -117,6 +144,30 @@ impl Condition {
             }
         }
     }
+}
+
+/// Whether a value is one of some ascending numbers.
+pub(super) fn is_among(value: &str, numbers: &[Decimal]) -> bool {
+    !numbers.is_empty()
+        && Decimal::parse(value)
+            .is_some_and(|value| numbers.binary_search_by(|it| it.compare(&value)).is_ok())
+}
+
+/// The same text for every case of a text.
+///
+/// It ends in capitals, because these join `ß` with `ss`, `ς` with `σ`, and `ı` with `i`. The Turkish `İ`
+/// loses its dot.
+pub(super) fn fold_case(text: &str) -> String {
+    if text.is_ascii() {
+        return text.to_ascii_uppercase();
+    }
+    let mut folded = String::with_capacity(text.len());
+    for capital in text.chars().flat_map(char::to_lowercase).flat_map(char::to_uppercase) {
+        if capital != '\u{307}' || !folded.ends_with('I') {
+            folded.push(capital);
+        }
+    }
+    folded
 }
 
 impl TextField {
@@ -155,3 +206,6 @@ impl Comparator {
         self.accepts((i128::from(time.0) * 1_000_000).cmp(&other_ns))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -41,21 +41,18 @@ impl Order {
     /// [`FieldError`] on `order_by`.
     pub fn from_wire(text: &str) -> Result<Option<Self>, FieldError> {
         let mut words = text.split_whitespace();
-        match (words.next(), words.next(), words.next()) {
-            (None, ..) => Ok(None),
-            (
-                Some(field @ ("create_time" | "update_time")),
-                way @ (None | Some("asc" | "desc")),
-                None,
-            ) => Ok(Some(Self {
-                is_by_update: field == "update_time",
-                is_descending: way == Some("desc"),
-            })),
-            _ => {
-                let problem = "must be `create_time` or `update_time`, optionally with ` desc`";
-                Err(FieldError::invalid("order_by", problem))
-            }
+        let Some(field) = words.next() else { return Ok(None) };
+        let is_by_update = matches!(field, "update_time" | "updateTime");
+        let direction = words.next().unwrap_or("asc");
+        let is_descending = direction.eq_ignore_ascii_case("desc");
+        if (is_by_update || matches!(field, "create_time" | "createTime"))
+            && (is_descending || direction.eq_ignore_ascii_case("asc"))
+            && words.next().is_none()
+        {
+            return Ok(Some(Self { is_by_update, is_descending }));
         }
+        let problem = "must be `create_time` or `update_time`, optionally with ` desc`";
+        Err(FieldError::invalid("order_by", problem))
     }
 
     /// An anchor's place.
@@ -98,5 +95,27 @@ impl RankQueue {
             self.heap.append(&mut std::mem::take(&mut self.added).into());
         }
         self.heap.pop().map(|first| first.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_order_takes_json_names_and_directions_in_any_case() {
+        for (text, is_by_update, is_descending) in [
+            ("create_time", false, false),
+            ("create_time DESC", false, true),
+            ("createTime desc", false, true),
+            (" updateTime  Asc ", true, false),
+            ("update_time Desc", true, true),
+        ] {
+            assert_eq!(Order::from_wire(text), Ok(Some(Order { is_by_update, is_descending })));
+        }
+        assert_eq!(Order::from_wire(" "), Ok(None));
+        for text in ["desc", "expireTime", "CREATE_TIME", "createTime down", "createTime desc id"] {
+            assert!(Order::from_wire(text).is_err(), "{text}");
+        }
     }
 }

@@ -2,14 +2,21 @@
 //!
 //! ```text
 //! expression = term { "AND" term } | term { "OR" term }
-//! term       = "NOT" term | "(" expression ")" | field comparator value | field ":*" | "tags:" string
+//! term       = "NOT" term | "(" expression ")" | field comparator value | field ":" ( "*" | string )
+//!            | field "IN" "(" value { "," value } ")"
 //! ```
 //!
-//! Invariant: an error has a position, and repeats nothing of the text.
+//! Invariants: an error has a position, and repeats nothing of the text. A text that release 0.7.0 accepts
+//! keeps its meaning, and every other one sets [`Parsed::needs_format_9`].
+
+use std::str::CharIndices;
 
 use super::decimal::Decimal;
-use super::expression::{Comparator, Condition, Field, TextField, TimeField};
-use crate::limits::{EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_LEVELS_MAX};
+use super::expression::{Comparator, Condition, Field, TextField, TimeField, fold_case};
+use crate::limits::{
+    EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_LEVELS_MAX,
+    EXPRESSION_LIST_VALUES_MAX,
+};
 
 /// Why a text is no expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,8 +27,17 @@ pub struct ExpressionError {
     problem: String,
 }
 
+#[derive(Debug)]
+pub(super) struct Parsed {
+    pub(super) condition: Condition,
+    /// Whether it has a spelling that release 0.7.0 refuses.
+    pub(super) needs_format_9: bool,
+}
+
 /// Each stands before those that it begins with.
-const COMPARATORS: [(&str, Comparator); 6] = [
+const COMPARATORS: [(&str, Comparator); 8] = [
+    ("==", Comparator::Equal),
+    ("<>", Comparator::NotEqual),
     ("!=", Comparator::NotEqual),
     ("<=", Comparator::LessOrEqual),
     (">=", Comparator::GreaterOrEqual),
@@ -31,16 +47,19 @@ const COMPARATORS: [(&str, Comparator); 6] = [
 ];
 const EXPECTED_FIELD: &str = "expected a field: properties.KEY, tags, alias, creator, quality, \
                               create_time, update_time or expire_time";
+const EXPECTED_VALUE: &str = "expected a number, or text in quotes";
+const QUOTE_THE_KEY: &str = "a key with spaces or punctuation needs quotes: properties.\"KEY\"";
 
 struct Parser<'a> {
     text: &'a str,
     /// The byte at which the next token begins.
     at: usize,
     comparisons: usize,
+    needs_format_9: bool,
 }
 
-pub(super) fn parse(text: &str) -> Result<Condition, ExpressionError> {
-    let mut parser = Parser { text, at: 0, comparisons: 0 };
+pub(super) fn parse(text: &str) -> Result<Parsed, ExpressionError> {
+    let mut parser = Parser::new(text);
     if EXPRESSION_BYTES_MAX < text.len() {
         let problem = format!("longer than {EXPRESSION_BYTES_MAX} bytes");
         return Err(parser.error(EXPRESSION_BYTES_MAX, &problem));
@@ -48,29 +67,39 @@ pub(super) fn parse(text: &str) -> Result<Condition, ExpressionError> {
     parser.advance(0);
     let condition = parser.expression(0)?;
     if !parser.rest().is_empty() {
-        return Err(parser.error(parser.at, "expected AND or OR in capitals, or the end"));
+        return Err(parser.error(parser.at, "expected AND, OR or the end"));
     }
-    Ok(condition)
+    Ok(Parsed { condition, needs_format_9: parser.needs_format_9 })
+}
+
+/// What a text means that is one string in quotes, and nothing else.
+pub(super) fn unquote(text: &str) -> Option<String> {
+    let mut parser = Parser::new(text);
+    let string = parser.string().ok()??;
+    (parser.rest().is_empty() && text.trim_end() == text).then_some(string)
 }
 
 impl<'a> Parser<'a> {
+    fn new(text: &'a str) -> Self {
+        Self { text, at: 0, comparisons: 0, needs_format_9: false }
+    }
+
     fn expression(&mut self, level: usize) -> Result<Condition, ExpressionError> {
         let first = self.term(level)?;
-        let keyword @ ("AND" | "OR") = self.word() else { return Ok(first) };
+        let Some(keyword) = self.junction() else { return Ok(first) };
         let mut parts = vec![first];
-        while self.word() == keyword {
-            self.advance(keyword.len());
+        while self.take_keyword(keyword) {
             parts.push(self.term(level)?);
         }
-        if matches!(self.word(), "AND" | "OR") {
+        if self.junction().is_some() {
             return Err(self.error(self.at, "use parentheses where AND meets OR"));
         }
         Ok(if keyword == "AND" { Condition::And(parts) } else { Condition::Or(parts) })
     }
 
     fn term(&mut self, level: usize) -> Result<Condition, ExpressionError> {
-        let (start, is_negated) = (self.at, self.word() == "NOT");
-        if !self.take(if is_negated { "NOT" } else { "(" }) {
+        let (start, is_negated) = (self.at, self.take_keyword("NOT"));
+        if !is_negated && !self.take("(") {
             return self.comparison();
         }
         if level == EXPRESSION_LEVELS_MAX {
@@ -92,20 +121,36 @@ impl<'a> Parser<'a> {
             let problem = format!("more than {EXPRESSION_COMPARISONS_MAX} comparisons");
             return Err(self.error(self.at, &problem));
         }
+        let has_bare_key = self.word().strip_prefix("properties.").is_some_and(|it| !it.is_empty());
         let field = self.field()?;
-        if self.take(":") {
-            let start = self.at;
-            if self.take("*") {
-                return Ok(Condition::IsSet(field));
+        // What seems to follow such a key may be the rest of it, as in `addr:city`.
+        let with_hint = |mut error: ExpressionError| {
+            if has_bare_key {
+                error.problem = format!("{}; {QUOTE_THE_KEY}", error.problem);
             }
-            let tag = self.string()?.filter(|_| matches!(field, Field::Tags));
-            let problem = "a colon is for tags:\"TAG\" and FIELD:*";
-            return tag.map(Condition::HasTag).ok_or_else(|| self.error(start, problem));
+            error
+        };
+        let start = self.at;
+        if let Some((sign, by)) = COMPARATORS.into_iter().find(|(sign, _)| self.take(sign)) {
+            self.needs_format_9 |= matches!(sign, "==" | "<>");
+            return self.value(field, by);
         }
-        match COMPARATORS.into_iter().find(|(sign, _)| self.take(sign)) {
-            Some((_, comparator)) => self.value(field, comparator),
-            None => Err(self.error(self.at, "expected =, !=, <, <=, >, >= or a colon")),
+        if self.take(":") {
+            return self.after_colon(field).map_err(with_hint);
         }
+        let problem = if self.take_keyword("IN") {
+            match (field, self.take("(")) {
+                (Field::Text(field), true) => return self.list(field),
+                (Field::Text(_), false) => "IN needs a list in parentheses",
+                (Field::Tags, _) => "IN is not for tags: write tags:\"A\" OR tags:\"B\"",
+                (Field::Time(_) | Field::Quality, _) => "IN is for properties, alias and creator",
+            }
+        } else if self.take_keyword("NOT") {
+            "NOT stands before the field, as in NOT FIELD IN (\"A\", \"B\")"
+        } else {
+            "expected =, !=, <, <=, >, >=, IN or a colon"
+        };
+        Err(with_hint(self.error(start, problem)))
     }
 
     fn field(&mut self) -> Result<Field, ExpressionError> {
@@ -117,13 +162,66 @@ impl<'a> Parser<'a> {
             "quality" => Some(Field::Quality),
             "alias" => Some(Field::Text(TextField::Alias)),
             "creator" => Some(Field::Text(TextField::Creator)),
-            "create_time" => Some(Field::Time(TimeField::Create)),
-            "update_time" => Some(Field::Time(TimeField::Update)),
-            "expire_time" => Some(Field::Time(TimeField::Expire)),
-            "properties." => self.string()?.map(property),
+            "create_time" | "createTime" => Some(Field::Time(TimeField::Create)),
+            "update_time" | "updateTime" => Some(Field::Time(TimeField::Update)),
+            "expire_time" | "expireTime" => Some(Field::Time(TimeField::Expire)),
+            "properties." => {
+                let key = self.string()?.ok_or_else(|| self.error(self.at, QUOTE_THE_KEY))?;
+                Some(property(key))
+            }
             _ => word.strip_prefix("properties.").map(str::to_owned).map(property),
         };
+        self.needs_format_9 |= matches!(word, "createTime" | "updateTime" | "expireTime")
+            || !word.chars().all(is_plain_word_character);
         field.ok_or_else(|| self.error(start, EXPECTED_FIELD))
+    }
+
+    /// Takes what follows a colon.
+    fn after_colon(&mut self, field: Field) -> Result<Condition, ExpressionError> {
+        let start = self.at;
+        if self.take("*") {
+            return Ok(Condition::IsSet(field));
+        }
+        match (field, self.string()?) {
+            (Field::Tags, Some(tag)) => Ok(Condition::HasTag(tag)),
+            (Field::Text(field), Some(text)) => {
+                self.needs_format_9 = true;
+                Ok(Condition::Contains(field, fold_case(&text)))
+            }
+            (Field::Tags | Field::Text(_), None) => {
+                Err(self.error(start, "expected * or text in quotes after a colon"))
+            }
+            (Field::Time(_) | Field::Quality, _) => {
+                Err(self.error(start, "only * can follow a colon here: compare with =, < or >"))
+            }
+        }
+    }
+
+    /// Takes the values of a list, and its closing parenthesis.
+    fn list(&mut self, field: TextField) -> Result<Condition, ExpressionError> {
+        self.needs_format_9 = true;
+        let (mut texts, mut numbers) = (Vec::new(), Vec::new());
+        for _ in 0..EXPRESSION_LIST_VALUES_MAX {
+            match self.string()? {
+                Some(text) => texts.push(text),
+                None => {
+                    let word = self.word();
+                    let number = Decimal::parse(word);
+                    numbers.push(number.ok_or_else(|| self.error(self.at, EXPECTED_VALUE))?);
+                    self.advance(word.len());
+                }
+            }
+            if self.take(")") {
+                texts.sort_unstable();
+                numbers.sort_unstable_by(Decimal::compare);
+                return Ok(Condition::In { field, texts, numbers });
+            }
+            if !self.take(",") {
+                return Err(self.error(self.at, "expected a comma or a closing parenthesis"));
+            }
+        }
+        let problem = format!("more than {EXPRESSION_LIST_VALUES_MAX} values in a list");
+        Err(self.error(self.at, &problem))
     }
 
     fn value(&mut self, field: Field, by: Comparator) -> Result<Condition, ExpressionError> {
@@ -133,9 +231,9 @@ impl<'a> Parser<'a> {
         self.advance(word.len());
         let condition = match (field, text) {
             (Field::Text(field), Some(text)) => Ok(Condition::Text(field, by, text)),
-            (Field::Text(field), None) => number
-                .map(|number| Condition::Number(field, by, number))
-                .ok_or("expected a number, or text in quotes"),
+            (Field::Text(field), None) => {
+                number.map(|number| Condition::Number(field, by, number)).ok_or(EXPECTED_VALUE)
+            }
             (Field::Quality, _) => number
                 .and_then(|_| Some(Condition::Quality(by, word.parse().ok()?)))
                 .ok_or("expected a number without quotes"),
@@ -163,6 +261,12 @@ impl<'a> Parser<'a> {
                 Some((_, 'r')) => '\r',
                 Some((_, 't')) => '\t',
                 Some((_, escaped @ ('\\' | '"' | '\''))) => escaped,
+                Some((_, escaped @ ('/' | 'b' | 'f' | 'u'))) => {
+                    self.needs_format_9 = true;
+                    let problem = "\\u needs four hex digits, and a surrogate needs its pair";
+                    json_escape(escaped, &mut rest)
+                        .ok_or_else(|| self.error(self.at + offset, problem))?
+                }
                 Some(_) => return Err(self.error(self.at + offset, "unknown escape")),
             });
         }
@@ -171,8 +275,22 @@ impl<'a> Parser<'a> {
 
     /// The keyword, field or number that follows, without taking it.
     fn word(&self) -> &'a str {
-        let ends_word = |it: char| !it.is_alphanumeric() && !"_.+-".contains(it);
+        // Unicode's identifiers add the combining marks, which Thai or Hindi words need.
+        let ends_word = |it| !is_plain_word_character(it) && !unicode_ident::is_xid_continue(it);
         self.rest().split(ends_word).next().unwrap_or_default()
+    }
+
+    /// The `AND` or `OR` that follows, in capitals, without taking it.
+    fn junction(&self) -> Option<&'static str> {
+        ["AND", "OR"].into_iter().find(|keyword| self.word().eq_ignore_ascii_case(keyword))
+    }
+
+    /// Takes a keyword in any case.
+    fn take_keyword(&mut self, keyword: &str) -> bool {
+        let word = self.word();
+        let follows = word.eq_ignore_ascii_case(keyword);
+        self.needs_format_9 |= follows && word != keyword;
+        follows && self.take(word)
     }
 
     fn take(&mut self, token: &str) -> bool {
@@ -195,6 +313,31 @@ impl<'a> Parser<'a> {
     fn error(&self, byte: usize, problem: &str) -> ExpressionError {
         let before = self.text.char_indices().take_while(|(at, it)| at + it.len_utf8() <= byte);
         ExpressionError { position: before.count() + 1, problem: problem.to_owned() }
+    }
+}
+
+fn is_plain_word_character(character: char) -> bool {
+    character.is_alphanumeric() || "_.+-".contains(character)
+}
+
+/// The character of `\/`, `\b`, `\f` or `\uXXXX`. `rest` begins after `escaped`.
+fn json_escape(escaped: char, rest: &mut CharIndices<'_>) -> Option<char> {
+    let code_unit = |rest: &mut CharIndices<'_>| {
+        let unit = (0..4).try_fold(0, |unit, _| Some(unit * 16 + rest.next()?.1.to_digit(16)?));
+        u16::try_from(unit?).ok()
+    };
+    match escaped {
+        'b' => Some('\u{8}'),
+        'f' => Some('\u{c}'),
+        'u' => {
+            let first = code_unit(rest)?;
+            char::from_u32(first.into()).or_else(|| {
+                let is_escape = rest.next()?.1 == '\\' && rest.next()?.1 == 'u';
+                let second = code_unit(rest).filter(|_| is_escape)?;
+                char::decode_utf16([first, second]).next()?.ok()
+            })
+        }
+        _ => Some(escaped),
     }
 }
 

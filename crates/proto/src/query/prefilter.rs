@@ -8,9 +8,9 @@ use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{AnchorId, KeyRange};
 
 use super::decimal::Decimal;
-use super::expression::{Comparator, Condition, TextField, TimeField};
+use super::expression::{Comparator, Condition, TextField, TimeField, is_among};
 use super::summary::{
-    BloomFilter, FixedPosition, POSITION_ERROR_M, SMALL_NUMBERS, Summary, Term, to_fixed,
+    BloomFilter, FixedPosition, POSITION_ERROR_M, SMALL_NUMBERS, Summary, Term, TermSet, to_fixed,
 };
 use crate::convert::{FilterSpec, RegionSpec};
 
@@ -39,6 +39,7 @@ enum Test {
     All(Vec<Self>),
     Any(Vec<Self>),
     Terms(BloomFilter),
+    AnyTerm(TermSet),
     Created(Comparator, i128),
     Updated(Comparator, i128),
 }
@@ -174,6 +175,14 @@ fn between(value: u32, [low, high]: [u32; 2]) -> Side {
     }
 }
 
+fn term_of<'a>(field: &'a TextField, value: &'a str) -> Term<'a> {
+    match field {
+        TextField::Property(key) => Term::Property(key, value),
+        TextField::Alias => Term::Alias(value),
+        TextField::Creator => Term::Creator(value),
+    }
+}
+
 impl Test {
     /// What follows from a condition for a summary; `None` if nothing does.
     fn of(condition: &Condition) -> Option<Self> {
@@ -183,11 +192,21 @@ impl Test {
                 parts.iter().map(Self::of).collect::<Option<_>>().map(Self::Any)
             }
             Condition::HasTag(tag) => Some(Self::term(Term::Tag(tag))),
-            Condition::Text(field, Comparator::Equal, text) => Some(Self::term(match field {
-                TextField::Property(key) => Term::Property(key, text),
-                TextField::Alias => Term::Alias(text),
-                TextField::Creator => Term::Creator(text),
-            })),
+            Condition::Text(field, Comparator::Equal, text) => {
+                Some(Self::term(term_of(field, text)))
+            }
+            Condition::In { field, texts, numbers } => {
+                let small = SMALL_NUMBERS.into_iter().filter(|text| is_among(text, numbers));
+                let values = texts.iter().map(String::as_str).chain(small);
+                let listed = Self::AnyTerm(TermSet::of(values.map(|it| term_of(field, it))));
+                match field {
+                    _ if numbers.is_empty() => Some(listed),
+                    TextField::Property(key) => {
+                        Some(Self::Any(vec![listed, Self::term(Term::OtherNumber(key))]))
+                    }
+                    TextField::Alias | TextField::Creator => None,
+                }
+            }
             Condition::Number(TextField::Property(key), by, number) => {
                 let passes = |text: &&str| {
                     Decimal::parse(text).is_some_and(|it| by.accepts(it.compare(number)))
@@ -202,6 +221,7 @@ impl Test {
             Condition::Not(_)
             | Condition::IsSet(_)
             | Condition::Text(..)
+            | Condition::Contains(..)
             | Condition::Number(TextField::Alias | TextField::Creator, ..)
             | Condition::Quality(..)
             | Condition::Time(TimeField::Expire, ..) => None,
@@ -222,7 +242,9 @@ impl Test {
                 tests.iter().map(Self::required).fold(BloomFilter::default(), BloomFilter::union)
             }
             Self::Terms(terms) => *terms,
-            Self::Any(_) | Self::Created(..) | Self::Updated(..) => BloomFilter::default(),
+            Self::Any(_) | Self::AnyTerm(_) | Self::Created(..) | Self::Updated(..) => {
+                BloomFilter::default()
+            }
         }
     }
 
@@ -231,6 +253,7 @@ impl Test {
             Self::All(tests) => tests.iter().all(|test| test.may_pass(summary)),
             Self::Any(tests) => tests.iter().any(|test| test.may_pass(summary)),
             Self::Terms(terms) => summary.terms.may_include(terms),
+            Self::AnyTerm(terms) => terms.may_meet(&summary.terms),
             Self::Created(by, time_ns) => by.accepts_time(summary.create_time, *time_ns),
             Self::Updated(by, time_ns) => by.accepts_time(summary.update_time, *time_ns),
         }
@@ -254,6 +277,29 @@ mod tests {
         let draft = AnchorDraft::from_wire(wire).unwrap();
         let id = AnchorId::derive(AccountNumber(1), &draft.pose, RequestId(1), 0, 0);
         draft.into_anchor(id)
+    }
+
+    #[test]
+    fn summaries_leave_as_few_rows_for_a_list_as_for_its_values_one_by_one() {
+        let prefilter = |expression: String| {
+            let wire = v1::Filter { expression, ..Default::default() };
+            Prefilter::new(&FilterSpec::from_wire(Some(wire)).unwrap(), None)
+        };
+        let values = (0..1_000).flat_map(|it| [format!("v{it}"), it.to_string()]);
+        let summaries = Vec::from_iter(values.map(|value| Summary::of(&with_priority(&value))));
+        let texts = Vec::from_iter((0..100).map(|it| format!("'v{}'", it * 7)));
+        let mixed = ["3", "'v1'", "4.0", "500"].map(str::to_owned);
+        // For a number, each of the 984 numbers above 15 is left to its row.
+        for (list, rows) in [(&texts[..], 100), (&texts[..1], 1), (&mixed[..], 3 + 984)] {
+            let listed = prefilter(format!("properties.priority IN ({})", list.join(",")));
+            let equal = |value| prefilter(format!("properties.priority = {value}"));
+            let singles = Vec::from_iter(list.iter().map(equal));
+            for summary in &summaries {
+                assert_eq!(listed.may_pass(summary), singles.iter().any(|it| it.may_pass(summary)));
+            }
+            let left = summaries.iter().filter(|it| listed.may_pass(it)).count();
+            assert!((rows..=rows + rows / 20).contains(&left), "{left} rows for {list:?}");
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space, Timestamp};
 
 use super::decimal::Decimal;
+use crate::limits::EXPRESSION_LIST_VALUES_MAX;
 
 /// A summary's position is nearer than this to its anchor's, in meters.
 pub const POSITION_ERROR_M: f64 = 0.02;
@@ -56,6 +57,13 @@ pub(super) enum Term<'a> {
 /// 256 bits, of which a term sets eight, or two. It never leaves its process, so the hash may change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct BloomFilter([u64; 4]);
+
+/// Up to 128 terms, against which a Bloom filter is tested at once.
+///
+/// For each byte of a filter's words and each value of that byte, it has the set of the terms with a bit in
+/// this value. That takes 128 KiB. A term sets one bit in each half of a word, so a word takes eight
+/// lookups, whatever the number of terms.
+pub(super) struct TermSet(Vec<[[u128; 256]; 8]>);
 
 impl Summary {
     /// Summarizes an anchor.
@@ -163,6 +171,38 @@ impl BloomFilter {
     /// False only if it lacks one of the other's terms.
     pub(super) fn may_include(&self, other: &Self) -> bool {
         (0..4).fold(0, |missing, at| missing | (other.0[at] & !self.0[at])) == 0
+    }
+}
+
+impl TermSet {
+    /// No term may be a [`Term::OtherNumber`], which sets fewer bits.
+    pub(super) fn of<'a>(terms: impl IntoIterator<Item = Term<'a>>) -> Self {
+        const { assert!(EXPRESSION_LIST_VALUES_MAX <= u128::BITS as usize) };
+        let mut words = vec![[[0; 256]; 8]; 4];
+        for (number, term) in terms.into_iter().enumerate() {
+            let bytes = BloomFilter::of([term]).0.map(u64::to_le_bytes);
+            for (table, &byte) in words.as_flattened_mut().iter_mut().zip(bytes.as_flattened()) {
+                table[usize::from(byte)] |= u128::from(byte != 0) << number;
+            }
+        }
+        for table in words.as_flattened_mut() {
+            for value in 1..256 {
+                let higher_bits = value & (value - 1);
+                table[value] = table[higher_bits] | table[value ^ higher_bits];
+            }
+        }
+        Self(words)
+    }
+
+    /// False only if the filter has none of the terms.
+    pub(super) fn may_meet(&self, filter: &BloomFilter) -> bool {
+        let with_both_bits = |word: usize| {
+            let (tables, bytes) = (&self.0[word], filter.0[word].to_le_bytes());
+            let of = |byte: usize| tables[byte][usize::from(bytes[byte])];
+            (of(0) | of(1) | of(2) | of(3)) & (of(4) | of(5) | of(6) | of(7))
+        };
+        let possible = with_both_bits(0) & with_both_bits(1);
+        possible != 0 && possible & with_both_bits(2) & with_both_bits(3) != 0
     }
 }
 

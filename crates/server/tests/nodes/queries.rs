@@ -5,7 +5,7 @@ mod plain_scan;
 
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_7;
+use anchorhold_consensus::{FORMAT_7, FORMAT_8};
 use anchorhold_model::{Key, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::query::Grouping;
@@ -71,6 +71,22 @@ async fn bad_queries_are_refused_and_new_ones_wait_for_finalization() {
     assert_eq!(reason(anchors.list_anchors(other).await.unwrap_err()), Reason::PageTokenMismatch);
 
     drop(anchors);
+    cluster.unfinalize(FORMAT_8).await;
+    let mut anchors = cluster.anchors(0, &key);
+    anchors.list_anchors(list("NOT tags:'a'", "createTime DESC")).await.unwrap();
+    for new in ["not tags:'a'", "alias:'a'", "alias IN ('a')"] {
+        let near = v1::LocateRequest::from(v1::NearPoint::on_earth(0.0, 8.0, 0.0, 1));
+        let near = v1::LocateRequest { filter: matching(new), ..near };
+        let counted = v1::CountAnchorsRequest { filter: matching(new), ..Default::default() };
+        let refusals = [
+            anchors.list_anchors(list(new, "")).await.unwrap_err(),
+            anchors.count_anchors(counted).await.unwrap_err(),
+            cluster.locates(0, &key).locate(near).await.unwrap_err(),
+        ];
+        assert_eq!(refusals.map(reason), [Reason::NotFinalized; 3]);
+    }
+
+    drop(anchors);
     cluster.unfinalize(FORMAT_7).await;
     let mut anchors = cluster.anchors(0, &key);
     let near = v1::LocateRequest::from(v1::NearPoint::on_earth(0.0, 8.0, 0.0, 1));
@@ -107,7 +123,10 @@ async fn a_scan_without_time_makes_progress_and_never_stops_at_a_hidden_anchor()
     let key = cluster.account("one", 1).await;
     let mut anchors = in_a_line(5_000);
     anchors.iter_mut().step_by(2).for_each(|it| it.audience.push("creator".to_owned()));
-    anchors.iter_mut().step_by(499).for_each(|it| it.tags.push("rare".to_owned()));
+    for anchor in anchors.iter_mut().step_by(499) {
+        anchor.tags.push("rare".to_owned());
+        anchor.properties.insert("name".to_owned(), "Heathrow".to_owned());
+    }
     let mut public = create(&cluster, &key, anchors).await;
     public.retain(|anchor| anchor.audience.is_empty());
     // This waits for the index.
@@ -119,6 +138,9 @@ async fn a_scan_without_time_makes_progress_and_never_stops_at_a_hidden_anchor()
         ("tags:'rare'", false, 5),
         ("tags:'none'", false, 0),
         ("tags:*", false, 5),
+        ("properties.name:'heath'", false, 5),
+        ("properties.name:'heath'", true, 5),
+        ("properties.name IN ('Heathrow', 'Gatwick')", false, 5),
         ("", true, 2_500),
     ] {
         let filter = FilterSpec::from_wire(matching(expression)).unwrap();

@@ -7,10 +7,11 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::{FORMAT_4, FORMAT_8};
+use anchorhold_consensus::{FORMAT_4, FORMAT_8, FORMAT_9};
 use anchorhold_model::{Anchor, AnchorId, Key};
 use anchorhold_proto::convert::{FilterSpec, ReadSpec, read_from_wire};
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
+use anchorhold_proto::query::Expression;
 use anchorhold_proto::{Failure, Reason};
 
 use crate::api::admin::require_finalized;
@@ -44,6 +45,10 @@ impl Call {
         }
         if filter.expression.is_some() {
             require_finalized(&self.core, FORMAT_8, "A filter's expression")?;
+        }
+        // Peers get the text, which a node of 0.7.0 could not decode.
+        if filter.expression.as_ref().is_some_and(Expression::needs_format_9) {
+            require_finalized(&self.core, FORMAT_9, "This expression's syntax")?;
         }
         (filter.scope, filter.viewer) = (self.caller.scope(), self.caller.viewer().cloned());
         Ok(())

@@ -211,8 +211,9 @@ impl History {
         let tagged = v1::Filter { tags_all: texts(&["x"]), ..Default::default() };
         let of_ann = v1::Filter { creator: "ann".to_owned(), ..Default::default() };
         let linked = v1::Filter { linked_to: self.doomed(), ..Default::default() };
-        let expression =
-            *["tags:'y' OR alias = 'a3'", "NOT quality > 0.3"].choose(&mut self.random).unwrap();
+        let expressions =
+            ["tags:'y' OR alias = 'a3'", "NOT quality > 0.3", "alias:'A'", "alias IN ('a1', 'a3')"];
+        let expression = *expressions.choose(&mut self.random).unwrap();
         [None, None, None, queries::matching(expression), Some(tagged), Some(of_ann), Some(linked)]
             .choose(&mut self.random)
             .unwrap()

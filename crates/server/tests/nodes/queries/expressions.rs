@@ -58,7 +58,7 @@ fn comparison(random: &mut StdRng, sample: &v1::Anchor) -> (String, Predicate) {
     };
     let fields = ["properties.site", "properties.site", "properties.\"a b\"", "creator", "alias"];
     let field = *fields.choose(random).unwrap();
-    match random.random_range(0..9) {
+    match random.random_range(0..12) {
         0 => (format!("{field}:*"), Box::new(move |it| text_of(it, field).is_some())),
         1 => {
             let tag = sample.tags.first().cloned().unwrap_or_default();
@@ -83,6 +83,14 @@ fn comparison(random: &mut StdRng, sample: &v1::Anchor) -> (String, Predicate) {
                 Box::new(move |it| holds(time_of(it, field).map(|it| it.cmp(&(seconds, nanos))))),
             )
         }
+        6 => {
+            let text = text_of(sample, field).map_or("", String::as_str);
+            let part = String::from_iter(text.chars().take(2)).to_lowercase();
+            let expression = format!("{field}:{:?}", part.to_uppercase());
+            let contains = move |value: &String| value.to_lowercase().contains(&part);
+            (expression, Box::new(move |it| text_of(it, field).is_some_and(&contains)))
+        }
+        7 | 8 => list(random, sample, field),
         _ => {
             let text = text_of(sample, field).cloned().unwrap_or_default();
             (
@@ -91,4 +99,16 @@ fn comparison(random: &mut StdRng, sample: &v1::Anchor) -> (String, Predicate) {
             )
         }
     }
+}
+
+fn list(random: &mut StdRng, sample: &v1::Anchor, field: &'static str) -> (String, Predicate) {
+    let mut texts = vec![text_of(sample, field).cloned().unwrap_or_default()];
+    texts.extend((0..random.random_range(0..9)).map(|_| random.random_range(0..200).to_string()));
+    let number = *[None, None, Some(3.0), Some(-2.0)].choose(random).unwrap();
+    let values = texts.iter().map(|it| format!("{it:?}")).chain(number.map(|it| format!("{it}")));
+    let expression = format!("{field} in ({})", Vec::from_iter(values).join(", "));
+    let is_listed = move |value: &String| {
+        texts.contains(value) || number.is_some_and(|number: f64| value.parse() == Ok(number))
+    };
+    (expression, Box::new(move |it| text_of(it, field).is_some_and(&is_listed)))
 }
