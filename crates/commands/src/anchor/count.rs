@@ -12,7 +12,7 @@ use crate::context::{Context, output};
 pub(super) struct CountArgs {
     #[command(flatten)]
     selection: Selection,
-    /// Count for each value of this field: creator or properties.KEY
+    /// Count for each value of this field: creator, properties.KEY or properties."KEY"
     #[arg(long, value_name = "FIELD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group_by: Option<String>,
     /// Count the anchors on Earth for each Web Mercator tile of this zoom, from 0 to 24

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anchorhold_client::v1;
 use anchorhold_localization::Gravity;
 use anchorhold_model::anchor::COORDINATE_M_MAX;
-use anchorhold_proto::query::Expression;
+use anchorhold_proto::query::{Expression, expression_warnings};
 use clap::Args;
 
 use crate::context::exit::{Exit, Failure};
@@ -33,14 +33,20 @@ pub(crate) struct FilterArgs {
     /// Only anchors for which this is true, such as 'properties.priority > 3 AND NOT tags:"done"'
     ///
     /// Compare properties.KEY, alias, creator, quality, create_time, update_time or expire_time by
-    /// =, !=, <, <=, > or >= with a number, or with quoted text or a quoted time. tags:"TAG" tests for
-    /// a tag, and FIELD:* whether a field is set. Combine these with AND, OR, NOT and parentheses.
+    /// =, !=, <, <=, > or >= with a number, or with quoted text or a quoted time. A key with spaces or
+    /// punctuation needs quotes: properties."KEY". FIELD IN ("A", "B") tests for one of several values,
+    /// FIELD:"TEXT" searches within a value in any case, tags:"TAG" tests for a tag, and FIELD:* whether
+    /// a field is set. Combine these with AND, OR, NOT and parentheses.
+    ///
+    /// In quotes, * is plain text and not a wildcard. A date means 00:00 UTC and not the whole day, and
+    /// a time without an offset is UTC. A number in quotes compares as text, so "10" is less than "3".
+    /// docs/reference/queries.md has the whole grammar.
     #[arg(long = "where", value_name = "EXPRESSION")]
     expression: Option<String>,
 }
 
 impl FilterArgs {
-    /// The filter on the wire. Warns of a property that looks like a comparison.
+    /// The filter on the wire. Warns of what may mean something else than was intended.
     pub(crate) fn to_wire(&self) -> Result<v1::Filter, Failure> {
         let mut properties = BTreeMap::new();
         for (name, value) in &self.property {
@@ -53,11 +59,6 @@ impl FilterArgs {
                     "for either value, use --where with OR",
                 ));
             }
-            if name.ends_with(['<', '>', '!']) {
-                tell(&format!(
-                    "warning: --property looks for the name {name:?}; to compare, use --where"
-                ));
-            }
         }
         // An empty one too, as from an unset variable: on the wire it would match every anchor.
         if let Some(Err(error)) = self.expression.as_deref().map(Expression::parse) {
@@ -67,6 +68,7 @@ impl FilterArgs {
                 "--help has the syntax",
             ));
         }
+        self.warnings().iter().for_each(|warning| tell(&format!("warning: {warning}")));
         Ok(v1::Filter {
             properties,
             tags_all: self.tag.clone(),
@@ -76,6 +78,32 @@ impl FilterArgs {
             feature_map_format: String::new(),
             expression: self.expression.clone().unwrap_or_default(),
         })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let properties = self.property.iter().filter_map(|(name, value)| {
+            let is_condition = value.starts_with(['=', ' ', '"', '\''])
+                || [" AND ", " OR "].iter().any(|keyword| value.contains(keyword));
+            let (part, text) = if name.ends_with(['<', '>', '!']) {
+                ("name", name)
+            } else if is_condition {
+                ("value", value)
+            } else {
+                name.ends_with(' ').then_some(("name", name))?
+            };
+            let text = serde_json::Value::from(text.as_str());
+            Some(format!(
+                "--property looks for the {part} {text}; write NAME=VALUE, or to compare, use --where"
+            ))
+        });
+        let flags = [("--tag", &self.tag), ("--any-tag", &self.any_tag)];
+        let tags = flags.into_iter().flat_map(|(flag, tags)| {
+            tags.iter().filter(|tag| tag.contains(',')).map(move |tag| {
+                format!("{flag} looks for the one tag \"{tag}\"; for several, repeat {flag}")
+            })
+        });
+        let expression = expression_warnings(self.expression.as_deref().unwrap_or_default());
+        properties.chain(tags).chain(expression.iter().map(|it| format!("--where: {it}"))).collect()
     }
 }
 

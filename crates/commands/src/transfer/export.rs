@@ -42,6 +42,8 @@ pub struct ExportArgs {
     #[command(flatten)]
     selection: Selection,
     /// Only anchors created or changed at this time or later: RFC 3339, or a duration ago such as 2h.
+    /// A write gets its time before it commits, so to miss none, give a time 10 s before the last export
+    /// began. Deletes and restored anchors do not show as changes.
     /// With it, nodes that run with --salvage are read if no other endpoint answers
     #[arg(long, value_name = "TIME", value_parser = time)]
     changed_since: Option<Timestamp>,

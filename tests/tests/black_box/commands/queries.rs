@@ -7,6 +7,113 @@ use super::*;
 
 const NOTES: &str = "lat,lon,site,priority\n1,2,A,1\n1,4,A,10\n50,8,B,4\n50,8,B,high\n";
 
+/// What a command that must succeed says on standard error.
+fn messages(shell: &Shell, line: &[&str]) -> String {
+    let output = shell.run(line);
+    assert!(output.status.success(), "{line:?}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_examples_of_the_reference_page_give_what_it_says() {
+    let page = include_str!("../../../../docs/reference/queries.md");
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let shell = Shell::new(&cluster, &cluster.account(2).await.unwrap());
+    let file = directory.path().join("anchors.csv").display().to_string();
+    let (rows, rest) = page.split_once("```csv\n").unwrap().1.split_once("```").unwrap();
+    std::fs::write(&file, rows).unwrap();
+    shell.json(&["import", &file, "--column=alias=alias"]);
+    let tables = rest.split_once("## Conditions").unwrap().1;
+    let examples = Vec::from_iter(tables.lines().filter_map(|line| line.strip_prefix("| `")));
+    assert!(30 < examples.len());
+    for row in examples {
+        let (example, cells) = row.split_once("` | ").unwrap();
+        let (expected, note) = cells.split_once(" |").unwrap();
+        let flag = example.split_once(' ').filter(|(flag, _)| flag.starts_with("--"));
+        let (flag, value) = flag.unwrap_or(("--where", example));
+        let line = ["anchor", if flag == "--group-by" { "count" } else { "list" }, flag, value];
+        if expected == "refused" {
+            shell.fails(&line, USAGE, "at position");
+            shell.json(&["anchor", "list", flag, note.split('`').nth(1).unwrap()]);
+            continue;
+        }
+        let output = shell.run(&line);
+        assert!(output.status.success(), "{example}: {output:?}");
+        assert_eq!(output.stderr.starts_with(b"warning"), note.contains('⚠'), "{example}");
+        let result: Value = serde_json::from_slice(&output.stdout).unwrap();
+        if flag == "--group-by" {
+            assert_eq!(format!("{} groups", list(&result["groups"]).len()), expected);
+        } else if flag == "--order-by" {
+            assert_eq!(result, shell.json(&["anchor", "list", flag, "create_time desc"]));
+        } else {
+            let mut aliases = Vec::from_iter(list(&result).iter().map(|it| text(&it["alias"])));
+            aliases.sort_unstable();
+            assert_eq!(aliases.join(", "), expected.replace("none", ""), "{example}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_filter_that_may_mean_something_else_gets_a_warning_and_keeps_its_meaning() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, &cluster.account(1).await.unwrap());
+    let create = ["anchor", "create", "--lat=1", "--lon=2", "--alias=keep-1"];
+    shell.json(&[&create[..], &["--tag=a,b", "--property=status==open"]].concat());
+    for (flag, count, words) in [
+        ("--property=status==open", 1, "the value \"=open\""),
+        ("--property=status = open", 0, "the value \" open\""),
+        ("--property=status =open", 0, "the name \"status \""),
+        ("--property=status='open'", 0, "the value \"'open'\""),
+        ("--property=status=\"open\"", 0, "use --where"),
+        ("--property=status=open AND site=A", 0, "use --where"),
+        ("--any-tag=a,b", 1, "repeat --any-tag"),
+        ("--tag=a,b", 1, "repeat --tag"),
+    ] {
+        shell.fails(&["anchor", "count", flag], 0, words);
+        assert_eq!(shell.json(&["anchor", "count", flag])["anchors"], count, "{flag}");
+    }
+    assert_eq!(messages(&shell, &["anchor", "count", "--property=a b=c=d, 'e'", "--tag=a b"]), "");
+    // Without a terminal, the question for confirmation ends the command.
+    shell.fails(&["anchor", "rm", "--where=alias != 'keep-*'"], USAGE, "not a wildcard");
+    assert_eq!(shell.json(&["anchor", "count"])["anchors"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_client_goes_on_from_the_token_of_a_page() {
+    let cluster = shared().await;
+    let account = cluster.account(2).await.unwrap();
+    let connect = || async {
+        let (endpoints, api_key) = (cluster.endpoints(), account.key.clone());
+        Client::connect(ClientConfig { endpoints, api_key, ..Default::default() }).await.unwrap()
+    };
+    let (client, mut inside) = (connect().await, Vec::new());
+    for longitude in [8.5, 170.0, 174.8, 180.0, -175.2] {
+        let pose = Some(v1::Pose::on_earth(-20.0, longitude, 0.0));
+        let created = client.create_anchor(v1::Anchor { pose, ..Default::default() }).await;
+        inside.extend(created.unwrap().anchor.filter(|_| longitude != 8.5));
+    }
+    inside.sort_by(|one, other| one.id.cmp(&other.id));
+    let view = v1::GeoRectangle {
+        south_deg: -40.0,
+        west_deg: 165.3,
+        east_deg: 194.6,
+        ..Default::default()
+    };
+    let region = Some(v1::Region { shape: Some(v1::region::Shape::GeoRectangle(view)) });
+    let mut request = v1::ListAnchorsRequest { region, page_size: 1, ..Default::default() };
+    let mut listed = Vec::new();
+    while listed.len() < 2 {
+        let page = connect().await.list_anchors(request.clone()).await.unwrap();
+        listed.extend(page.anchors);
+        request.page_token = page.next_page_token;
+    }
+    let mut rest = connect().await.list_all(request);
+    while let Some(anchor) = rest.next().await.unwrap() {
+        listed.push(anchor);
+    }
+    assert_eq!(listed, inside);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_expression_selects_what_is_counted_exported_removed_and_restored() {
     let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
@@ -37,7 +144,7 @@ async fn an_expression_selects_what_is_counted_exported_removed_and_restored() {
     );
 
     for (expression, words) in
-        [("", "position 1"), (" ", "position 2"), ("tags:* or tags:*", "position 8")]
+        [("", "position 1"), (" ", "position 2"), ("tags:* || tags:*", "position 8")]
     {
         shell.fails(
             &["anchor", "rm", "--yes", "--property=site=A", "--where", expression],
@@ -57,7 +164,11 @@ async fn an_expression_selects_what_is_counted_exported_removed_and_restored() {
     assert_eq!(run("anchor count")["anchors"], 3);
     let restore =
         format!("backup restore {} --account {} --missing-only", path("backup"), account.name);
-    run(&format!("{restore} --where=properties.site='B'"));
+    let restore = format!("{restore} --where=properties.site='B'");
+    for (flag, warns) in [(" --dry-run", false), ("", true), ("", false)] {
+        let said = messages(&shell, &Vec::from_iter(format!("{restore}{flag}").split(' ')));
+        assert_eq!(said.contains("must read everything again"), warns, "{said}");
+    }
     assert_eq!(run(&format!("anchor count {urgent} --property site=B"))["anchors"], 1);
     assert_eq!(run("anchor count")["anchors"], 4);
 }
@@ -102,6 +213,7 @@ async fn before_finalization_no_expression_is_sent_and_counts_and_exports_go_on(
     let words = "needs a release after 0.6.0";
     shell.fails(&["anchor", "rm", "--where=tags:*", "--yes"], CONFLICT, words);
     shell.fails(&["anchor", "list", "--order-by=create_time"], CONFLICT, words);
+    shell.fails(&["anchor", "rm", "--where=not tags:*", "--yes"], CONFLICT, "needs release 0.8.0");
     assert_eq!(shell.json(&["anchor", "count"])["anchors"], 1);
     assert_eq!(shell.json(&["export", "--changed-since=1h"])["id"], anchor["id"]);
     assert_eq!(shell.json(&["anchor", "rm", "--all", "--yes"])["anchors_removed"], 1);

@@ -261,10 +261,24 @@ pub(super) fn restored(
     })?;
     if options.dry_run {
         output::tell("dry run: nothing was written");
+    } else if options.existing != Existing::MapsOnly {
+        warn_of_old_times(accounts);
     }
     tell_left_out(accounts, options);
     let exceptions = tell_exceptions(accounts, omissions);
     tell_omissions(omissions).and(exceptions)
+}
+
+/// Names the existing accounts that have changed, because a poll by `update_time` does not see that.
+fn warn_of_old_times(accounts: &[AccountReport]) {
+    for AccountReport { name, created, counts, .. } in accounts {
+        if !created && counts.restored + counts.overwritten != 0 {
+            output::tell(&format!(
+                "warning: restored anchors keep their times, so programs that read the account {name} \
+                 by update_time or --changed-since must read everything again"
+            ));
+        }
+    }
 }
 
 /// Fails if `--maps-only` had no map to write for one of its anchors.
