@@ -1,0 +1,92 @@
+"""The client's methods that sign tokens, and block and erase their subjects."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Literal
+
+from anchorhold import _check, _wire
+from anchorhold._calls import Calls
+from anchorhold._transport import Call
+from anchorhold._types import Circle, Token
+from anchorhold.v1 import token_service_pb2
+
+_ROLES = {
+    "reader": token_service_pb2.ACCESS_ROLE_READER,
+    "contributor": token_service_pb2.ACCESS_ROLE_CONTRIBUTOR,
+    "owner": token_service_pb2.ACCESS_ROLE_OWNER,
+}
+
+
+class TokenCalls:
+    """A base class of `Client`, which sets `_calls`."""
+
+    _calls: Calls
+
+    def create_token(
+        self,
+        subject: str,
+        *,
+        role: Literal["reader", "contributor", "owner"] | None = None,
+        lifetime: float | timedelta = 3_600,
+        scope: Circle | int | None = None,
+        own: bool = False,
+        groups: Sequence[str] = (),
+        known_ids: bool = False,
+        maps: bool = False,
+    ) -> Token:
+        """Signs a token for a user or device, valid for `lifetime` seconds. Needs an API key.
+
+        `scope` confines it to a circle on Earth, or to the local space with that number.
+        With `own` its anchors get `subject` as their creator, and it may update and delete those
+        and no others; that needs an owner's key. `role` is reader by default, or contributor with
+        `own`. It sees the anchors that are restricted to one of `groups`. With `known_ids`, in
+        place of a scope, it cannot list or search, and reaches only anchors whose ids it knows.
+        `maps` lets such a token download their maps, which a `Device` needs.
+        """
+        subject = _check.text("subject", subject)
+        if role is None:
+            role = "contributor" if own else "reader"
+        request = token_service_pb2.CreateTokenRequest(
+            subject="" if own else subject,
+            own_subject=subject if own else "",
+            role=_check.choice("role", role, _ROLES),
+            scope=_wire.scope(scope, known_ids, maps),
+            groups=_check.texts("groups", groups),
+        )
+        request.lifetime.FromTimedelta(_check.duration("lifetime", lifetime))
+        reply = Call(self._calls.transport).unary(
+            "TokenService/CreateToken", request, token_service_pb2.CreateTokenResponse
+        )
+        return Token(reply.token, _wire.read_time(reply.expire_time))
+
+    def block_subject(self, subject: str, duration: float | timedelta = 86_400) -> None:
+        """Refuses a subject's tokens for `duration` seconds. Needs an owner's API key."""
+        self._block(subject, _check.duration("duration", duration))
+
+    def unblock_subject(self, subject: str) -> None:
+        """Lifts a subject's block, if it has one."""
+        self._block(subject, timedelta())
+
+    def erase_subject(self, subject: str) -> int:
+        """Blocks a subject, and deletes its anchors so that no restore brings them back.
+
+        Returns how many it deleted. Needs an owner's API key and a finalized cluster of 0.4.0.
+        """
+        request = token_service_pb2.EraseSubjectRequest(subject=_check.text("subject", subject))
+        removed = 0
+        while True:
+            reply = Call(self._calls.transport).unary(
+                "TokenService/EraseSubject", request, token_service_pb2.EraseSubjectResponse
+            )
+            removed += reply.anchors_removed
+            if reply.complete:
+                return removed
+
+    def _block(self, subject: str, duration: timedelta) -> None:
+        request = token_service_pb2.BlockSubjectRequest(
+            subject=_check.text("subject", subject), request_id=_check.request_id(None)
+        )
+        request.duration.FromTimedelta(duration)
+        Call(self._calls.transport, request.request_id).unary(
+            "TokenService/BlockSubject", request, token_service_pb2.BlockSubjectResponse
+        )
