@@ -8,6 +8,7 @@ import threading
 import time
 import unittest
 import urllib.request
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import harness
@@ -74,6 +75,45 @@ class Cases(unittest.TestCase):
         )
         ids = sorted(anchor.id for anchor in created)
         self.each(lambda driver: self.assertEqual(driver("list", space=space, pageSize=3), ids))
+
+    def pages(self, driver, command, **arguments):
+        """Each page comes from a new client, as in a backend that keeps no state."""
+        pages, token = [], ""
+        while token or not pages:
+            driver.connect()
+            page, token = driver(command, pageToken=token, **arguments)
+            pages.append(page)
+        return pages
+
+    def test_a_new_client_goes_on_from_the_token_of_a_listing(self):
+        space = next(SPACES)
+        created = [self.client.create_anchor(ah.LocalPose(space, x, 0)) for x in range(7)]
+        created.sort(key=lambda it: (-it.create_time.timestamp(), it.id))
+        ids = [it.id for it in created]
+
+        def case(driver):
+            pages = self.pages(driver, "listPage", space=space, pageSize=3)
+            self.assertEqual(pages, [ids[:3], ids[3:6], ids[6:]])
+            with self.assertRaisesRegex(Refused, "^PAGE_TOKEN_INVALID"):
+                driver("listPage", space=space, pageSize=3, pageToken="no token")
+
+        self.each(case)
+
+    def test_a_new_client_goes_on_from_the_token_of_a_count(self):
+        # A page ends at 1 MiB of keys.
+        space, values = next(SPACES), [f"{n:01000}" for n in range(1_100)]
+        self.client.create_anchors(
+            ah.NewAnchor(ah.LocalPose(space, x, 0), properties={"n": n})
+            for x, n in enumerate(values)
+        )
+
+        def case(driver):
+            counts, groups = zip(*self.pages(driver, "countPage", space=space), strict=True)
+            self.assertGreater(len(counts), 1)
+            self.assertEqual(sum(counts), len(values))
+            self.assertEqual(sum(map(Counter, groups), Counter()), Counter(values))
+
+        self.each(case)
 
     def test_an_expression_is_listed_in_order_and_counted(self):
         space = next(SPACES)

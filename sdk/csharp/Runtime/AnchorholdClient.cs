@@ -81,6 +81,13 @@ namespace Anchorhold
             while (next.PageToken.Length > 0);
         }
 
+        /// <summary>
+        /// One page of <see cref="ListAnchorsAsync"/>. Any client can go on from its NextPageToken: pass that as the PageToken
+        /// of the same request. A page may be short or empty, and only an empty token is the end.
+        /// </summary>
+        public Task<ListAnchorsResponse> ListAnchorsPageAsync(ListAnchorsRequest? request = null, CancellationToken cancel = default) =>
+            CallAsync(Methods.ListAnchors, request ?? new ListAnchorsRequest(), cancel);
+
         /// <summary>Counts the matching anchors through all pages. The result has the Count, and the Groups in the order of their keys.</summary>
         public async Task<CountAnchorsResponse> CountAnchorsAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default)
         {
@@ -108,6 +115,13 @@ namespace Anchorhold
                 mean.LongitudeDeg += weight * (other.LongitudeDeg - mean.LongitudeDeg);
             }
         }
+
+        /// <summary>
+        /// One page of <see cref="CountAnchorsAsync"/>, with a token as in <see cref="ListAnchorsPageAsync"/>. A group can be
+        /// on several pages, so add them up.
+        /// </summary>
+        public Task<CountAnchorsResponse> CountAnchorsPageAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default) =>
+            CallAsync(Methods.CountAnchors, request ?? new CountAnchorsRequest(), cancel);
 
         /// <summary>Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers.</summary>
         public async Task<IReadOnlyList<LocatedAnchor>> LocateAsync(LocateRequest request, CancellationToken cancel = default)

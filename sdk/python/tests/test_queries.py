@@ -42,6 +42,8 @@ class Scripted(unittest.TestCase):
             lambda: client.nearest(ah.LatLon(0, 0), filter=tagged),
             lambda: client.watch(filter=tagged),
             client.count_anchors,
+            lambda: client.list_anchors_page(filter=tagged),
+            client.count_anchors_page,
         ):
             self.assertRaisesRegex(ah.FailedPrecondition, "cluster finalize", call)
         self.assertRaises(ValueError, client.list_anchors, filter=ah.Filter(expression=""))
@@ -59,6 +61,12 @@ class Scripted(unittest.TestCase):
         counts = self.connect(node).count_anchors(tile_zoom=0)
         self.assertEqual(counts, ah.Counts(4, {"0/0/0": 4}, {"0/0/0": ah.LatLon(1, 6)}))
         self.assertEqual(node.requests[1], pb.CountAnchorsRequest(tile_zoom=0, page_token="next"))
+
+    def test_a_page_is_one_request_also_if_it_is_empty(self):
+        node = FakeNode(pb.ListAnchorsResponse(next_page_token="third"))
+        page = self.connect(node).list_anchors_page(page_token="second")
+        self.assertEqual(page, ah.AnchorPage([], "third"))
+        self.assertEqual(node.requests, [pb.ListAnchorsRequest(page_size=100, page_token="second")])
 
 
 class Recipes(unittest.TestCase):

@@ -79,6 +79,12 @@ async Task<object> Run(Request it)
             await foreach (var one in client.ListAnchorsAsync(new() { Space = space, Filter = above, OrderBy = "create_time desc", PageSize = 2 })) newest.Add(one.Id);
             var counts = await client.CountAnchorsAsync(new() { Space = space, Filter = above, GroupBy = "properties.n" });
             return new { ids = newest, count = counts.Count, groups = counts.Groups.ToDictionary(one => one.Key, one => one.Count) };
+        case "listPage":
+            var listPage = await client.ListAnchorsPageAsync(new() { Space = space, OrderBy = "create_time desc", PageSize = it.PageSize, PageToken = it.PageToken });
+            return new object[] { listPage.Anchors.Select(one => one.Id), listPage.NextPageToken };
+        case "countPage":
+            var countPage = await client.CountAnchorsPageAsync(new() { Space = space, GroupBy = "properties.n", PageToken = it.PageToken });
+            return new object[] { new object[] { countPage.Count, countPage.Groups.ToDictionary(one => one.Key, one => one.Count) }, countPage.NextPageToken };
         case "watch":
             watches.Push(client.WatchAsync(new() { Space = space }).GetAsyncEnumerator());
             return await watches.Peek().MoveNextAsync();
@@ -223,4 +229,4 @@ record struct Request(
     string Command, string Endpoints, Queue<string> Tokens, double TimeoutS, string CaPem, bool KeepOpen, uint Space, double X, string Id,
     string Key, string Value, uint PageSize, int Count, Shot[] Frames, float[] Placed, List<string> Ids, bool Alone,
     string RequestId, string Other, float[] OtherPose, string LinkedTo, Shot Frame, bool Refresh, double TimeS, string Mode, string Folder,
-    bool? Surroundings, int[] Failing, long MapBytesMax, bool EveryFrame);
+    bool? Surroundings, int[] Failing, long MapBytesMax, bool EveryFrame, string PageToken);

@@ -77,6 +77,14 @@ const commands = {
     const { count, groups } = await client.countAnchors({ ...request, groupBy: "properties.n" });
     return { ids, count, groups: Object.fromEntries([...groups].map(([key, group]) => [key, group.count])) };
   },
+  async listPage({ space, pageSize, pageToken }) {
+    const page = await client.listAnchorsPage({ space: { local: space }, orderBy: "create_time desc", pageSize, pageToken });
+    return [page.anchors.map(({ id }) => id), page.nextPageToken];
+  },
+  async countPage({ space, pageToken }) {
+    const { count, groups, nextPageToken } = await client.countAnchorsPage({ space: { local: space }, groupBy: "properties.n", pageToken });
+    return [[count, Object.fromEntries([...groups].map(([key, group]) => [key, group.count]))], nextPageToken];
+  },
   async watch({ space }) {
     watch = client.watch({ space: { local: space } });
     events = (await watch.next()).value.events;

@@ -124,6 +124,14 @@ async def run(it):
             ids = [one.id async for one in listed] if IS_ASYNC else [one.id for one in listed]
             counts = await done(client.count_anchors(**above, group_by="properties.n"))
             return {"ids": ids, "count": counts.count, "groups": counts.groups}
+        case "listPage":
+            query = {"space": it.space, "order_by": "create_time desc", "page_size": it.pageSize}
+            page = await done(client.list_anchors_page(**query, page_token=it.pageToken))
+            return [[one.id for one in page.anchors], page.next_page_token]
+        case "countPage":
+            query = {"space": it.space, "group_by": "properties.n"}
+            page = await done(client.count_anchors_page(**query, page_token=it.pageToken))
+            return [[page.count, page.groups], page.next_page_token]
         case "watch":
             watch = await done(client.watch(space=it.space))
         case "next":

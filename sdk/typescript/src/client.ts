@@ -1,7 +1,7 @@
 import type {
-  Anchor, CountAnchorsRequest, ListAnchorsRequest, LocatedAnchor, LocateRequest, Methods, WatchRequest, WatchResponse,
+  Anchor, CountAnchorsRequest, ListAnchorsRequest, ListAnchorsResponse, LocatedAnchor, LocateRequest, Methods, WatchRequest, WatchResponse,
 } from "./api.gen.js";
-import { addPage, type Counts } from "./count.js";
+import { addPage, type CountPage, type Counts } from "./count.js";
 import { anchorOf } from "./error.js";
 import { Cluster } from "./features.js";
 import type { AnyFrame } from "./frames.js";
@@ -73,6 +73,14 @@ export class Client {
     } while (pageToken);
   }
 
+  /**
+   * One page of `listAnchors`. Any client can go on from its `nextPageToken`: pass that as `pageToken` of the same request.
+   * A page may be short or empty, and only an empty token is the end.
+   */
+  listAnchorsPage(request: Init<ListAnchorsRequest> = {}, options?: CallOptions): Promise<ListAnchorsResponse> {
+    return this.call("ListAnchors", request, options);
+  }
+
   /** Counts the matching anchors through all pages: in all, and by `groupBy` or `tileZoom`. */
   async countAnchors(request: Init<CountAnchorsRequest> = {}, options?: CallOptions): Promise<Counts> {
     const counts: Counts = { count: 0, groups: new Map() };
@@ -82,6 +90,14 @@ export class Client {
       addPage(counts, page);
       pageToken = page.nextPageToken;
     } while (pageToken);
+    return counts;
+  }
+
+  /** One page of `countAnchors`, with a token as in `listAnchorsPage`. A group can be on several pages, so add them up. */
+  async countAnchorsPage(request: Init<CountAnchorsRequest> = {}, options?: CallOptions): Promise<CountPage> {
+    const page = await this.call("CountAnchors", request, options);
+    const counts: CountPage = { count: 0, groups: new Map(), nextPageToken: page.nextPageToken };
+    addPage(counts, page);
     return counts;
   }
 

@@ -8,6 +8,12 @@ export interface Counts {
   groups: Map<string, { count: number; meanPosition?: LatLon }>;
 }
 
+/** The counts of one range of ids. */
+export interface CountPage extends Counts {
+  /** Empty on the last page, and only there. */
+  nextPageToken: string;
+}
+
 export function addPage(counts: Counts, page: CountAnchorsResponse): void {
   counts.count += Number(page.count);
   for (const { key, count, meanPosition } of page.groups) {

@@ -6,7 +6,7 @@ export { fromBase64, toBase64 } from "./base64.js";
 export { CameraReader } from "./camera-reader.js";
 export { Capture, type CaptureHint, type CaptureOptions } from "./capture.js";
 export { Client, type WriteOptions } from "./client.js";
-export type { Counts } from "./count.js";
+export type { CountPage, Counts } from "./count.js";
 export { Device, type DeviceMode, type DeviceOptions, type Downloaded, type DownloadOptions, type MapState, type MapStore } from "./device.js";
 export type { BuildOptions, BuiltMap } from "./device-host.js";
 export type { DeviceModule, ModuleInstance } from "./device-module.js";

@@ -3,7 +3,7 @@
 from anchorhold._async import AsyncClient, AsyncResolver, AsyncSession, AsyncWatch
 from anchorhold._capture import Capture, CaptureHint
 from anchorhold._client import Client, Session
-from anchorhold._count import Counts
+from anchorhold._count import CountPage, Counts
 from anchorhold._device import BuiltMap, Device, Downloaded
 from anchorhold._errors import (
     AliasExists,
@@ -43,6 +43,7 @@ from anchorhold._store import FolderStore
 from anchorhold._types import (
     Accuracy,
     Anchor,
+    AnchorPage,
     AnchorRef,
     Box,
     Circle,
@@ -76,6 +77,7 @@ __all__ = [
     "Anchor",
     "AnchorDeleted",
     "AnchorNotFound",
+    "AnchorPage",
     "AnchorRef",
     "AnchorholdError",
     "AsyncClient",
@@ -91,6 +93,7 @@ __all__ = [
     "ChangesLost",
     "Circle",
     "Client",
+    "CountPage",
     "Counts",
     "Device",
     "Downloaded",

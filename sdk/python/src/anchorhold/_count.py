@@ -1,4 +1,4 @@
-"""Adds up the pages of a count."""
+"""Reads the pages of a count, and adds them up."""
 
 from collections import Counter, defaultdict
 from collections.abc import Mapping
@@ -21,19 +21,39 @@ class Counts:
     mean_positions: Mapping[str, LatLon]
 
 
+@dataclass(frozen=True)
+class CountPage(Counts):
+    """The counts of one range of ids. A group can be on several pages, so add them up.
+
+    `next_page_token` is "" on the last page, and only there.
+    """
+
+    next_page_token: str
+
+
+def read_page(calls: Calls, request: pb.CountAnchorsRequest) -> CountPage:
+    page = calls.read("AnchorService/CountAnchors", request, pb.CountAnchorsResponse)
+    means = {
+        group.key: LatLon(group.mean_position.latitude_deg, group.mean_position.longitude_deg)
+        for group in page.groups
+        if group.HasField("mean_position")
+    }
+    groups = {group.key: group.count for group in page.groups}
+    return CountPage(page.count, groups, means, page.next_page_token)
+
+
 def add_pages(calls: Calls, request: pb.CountAnchorsRequest) -> Counts:
     count = 0
     groups: Counter[str] = Counter()
     latitudes: defaultdict[str, float] = defaultdict(float)
     longitudes: defaultdict[str, float] = defaultdict(float)
     while True:
-        page = calls.read("AnchorService/CountAnchors", request, pb.CountAnchorsResponse)
+        page = read_page(calls, request)
         count += page.count
-        for group in page.groups:
-            groups[group.key] += group.count
-            if group.HasField("mean_position"):
-                latitudes[group.key] += group.count * group.mean_position.latitude_deg
-                longitudes[group.key] += group.count * group.mean_position.longitude_deg
+        groups.update(page.groups)
+        for key, mean in page.mean_positions.items():
+            latitudes[key] += page.groups[key] * mean.latitude_deg
+            longitudes[key] += page.groups[key] * mean.longitude_deg
         if not page.next_page_token:
             break
         request.page_token = page.next_page_token

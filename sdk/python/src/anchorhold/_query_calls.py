@@ -4,10 +4,11 @@ from collections.abc import Callable, Iterable, Iterator
 
 from anchorhold import _check, _wire
 from anchorhold._calls import Calls
-from anchorhold._count import Counts, add_pages
+from anchorhold._count import CountPage, Counts, add_pages, read_page
 from anchorhold._mirror import Mirror
 from anchorhold._types import (
     Anchor,
+    AnchorPage,
     AnchorRef,
     Filter,
     Heights,
@@ -42,14 +43,28 @@ class QueryCalls:
 
         They come in id order, or by "create_time" or "update_time", optionally with " desc".
         """
-        request = pb.ListAnchorsRequest(
-            region=_wire.region(region),
-            space=_wire.space(space),
-            filter=_wire.anchor_filter(filter),
-            page_size=_check.integer("page_size", page_size, least=1),
-            order_by=_check.optional_text("order_by", order_by),
-        )
+        request = _list_request(region, space, filter, page_size, order_by)
         return map(_wire.read_anchor, self._calls.pages(request))
+
+    def list_anchors_page(
+        self,
+        *,
+        region: Region | None = None,
+        space: Space | None = None,
+        filter: Filter | None = None,
+        page_size: int = 100,
+        order_by: str | None = None,
+        page_token: str | None = None,
+    ) -> AnchorPage:
+        """One page of `list_anchors`, with at most `page_size` anchors, and never over 1,000.
+
+        Any client can go on from its `next_page_token`: pass that as `page_token`, with the same
+        region, space, filter and order. `None` and "" start at the beginning.
+        """
+        request = _list_request(region, space, filter, page_size, order_by)
+        request.page_token = _check.optional_text("page_token", page_token)
+        page = self._calls.read("AnchorService/ListAnchors", request, pb.ListAnchorsResponse)
+        return AnchorPage([_wire.read_anchor(it) for it in page.anchors], page.next_page_token)
 
     def count_anchors(
         self,
@@ -66,14 +81,22 @@ class QueryCalls:
             group_by: "creator" or "properties.KEY".
             tile_zoom: Instead counts the anchors on Earth by Web Mercator tiles, from 0 to 24.
         """
-        request = pb.CountAnchorsRequest(
-            region=_wire.region(region),
-            space=_wire.space(space),
-            filter=_wire.anchor_filter(filter),
-            group_by=_check.optional_text("group_by", group_by),
-            tile_zoom=None if tile_zoom is None else _check.integer("tile_zoom", tile_zoom),
-        )
-        return add_pages(self._calls, request)
+        return add_pages(self._calls, _count_request(region, space, filter, group_by, tile_zoom))
+
+    def count_anchors_page(
+        self,
+        *,
+        region: Region | None = None,
+        space: Space | None = None,
+        filter: Filter | None = None,
+        group_by: str | None = None,
+        tile_zoom: int | None = None,
+        page_token: str | None = None,
+    ) -> CountPage:
+        """One page of `count_anchors`. `page_token` is as in `list_anchors_page`."""
+        request = _count_request(region, space, filter, group_by, tile_zoom)
+        request.page_token = _check.optional_text("page_token", page_token)
+        return read_page(self._calls, request)
 
     def nearest(
         self,
@@ -160,3 +183,35 @@ class QueryCalls:
             include_existing=True,
         )
         return Mirror(self._calls.transport, request, on_change)
+
+
+def _list_request(
+    region: Region | None,
+    space: Space | None,
+    filter: Filter | None,
+    page_size: int,
+    order_by: str | None,
+) -> pb.ListAnchorsRequest:
+    return pb.ListAnchorsRequest(
+        region=_wire.region(region),
+        space=_wire.space(space),
+        filter=_wire.anchor_filter(filter),
+        page_size=_check.integer("page_size", page_size, least=1),
+        order_by=_check.optional_text("order_by", order_by),
+    )
+
+
+def _count_request(
+    region: Region | None,
+    space: Space | None,
+    filter: Filter | None,
+    group_by: str | None,
+    tile_zoom: int | None,
+) -> pb.CountAnchorsRequest:
+    return pb.CountAnchorsRequest(
+        region=_wire.region(region),
+        space=_wire.space(space),
+        filter=_wire.anchor_filter(filter),
+        group_by=_check.optional_text("group_by", group_by),
+        tile_zoom=None if tile_zoom is None else _check.integer("tile_zoom", tile_zoom),
+    )

@@ -89,7 +89,11 @@ class Sphere:
 
 @dataclass(frozen=True, kw_only=True)
 class Rectangle:
-    """Everything between two parallels and two meridians. It may cross the antimeridian."""
+    """Everything between two parallels and two meridians.
+
+    It crosses the antimeridian if `west_deg` is greater than `east_deg`. Otherwise they may lie
+    beyond ±180, as the bounds of a web map do.
+    """
 
     south_deg: float
     west_deg: float
@@ -222,6 +226,14 @@ class RadioMatch(NamedTuple):
 
     anchor: Anchor
     ids_shared: int
+
+
+@dataclass(frozen=True)
+class AnchorPage:
+    """A part of a listing. It may be short or empty: only a `next_page_token` of "" is the end."""
+
+    anchors: list[Anchor]
+    next_page_token: str
 
 
 class Neighbor(NamedTuple):
