@@ -59,7 +59,7 @@ const commands = {
     mirror?.close();
     if (device) resolver?.reset();
     device = device?.close();
-    client = new Client({ endpoints, token, timeoutMs: timeoutS * 1000, encodeJpeg: pixels ? undefined : encodeJpeg });
+    client = new Client({ endpoints, token, timeoutMs: timeoutS * 1000, strictFilters: true, encodeJpeg: pixels ? undefined : encodeJpeg });
   },
   create: async ({ space, x }) => (await client.createAnchor({ pose: { local: { space, xM: x } } })).id,
   get: async ({ id }) => (await client.getAnchor(id)).properties,

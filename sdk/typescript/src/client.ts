@@ -119,6 +119,7 @@ export class Client {
    * its `anchors`, `live` or `closed` have changed.
    */
   mirror(query: MirrorQuery = {}, onChange?: (mirror: Mirror) => void): Mirror {
+    this.checkFilters(query);
     return new Mirror(this.transport, query, onChange);
   }
 
@@ -144,6 +145,12 @@ export class Client {
 
   /** Finds hosted anchors, and those that are linked to them, in the frames of one tracking session. */
   resolver(query: ResolverQuery, options: ResolverOptions = {}): Resolver {
+    this.checkFilters(query);
     return new (options.device?.resolverClass ?? Resolver)(this, this.cluster, query, options);
+  }
+
+  /** @internal For queries that are sent later, or that a device answers by itself. */
+  checkFilters(query: object): void {
+    this.transport.checkFilters(query);
   }
 }

@@ -13,6 +13,7 @@ import type { AnyFrame } from "./frames.js";
 import { type Hosted, storeExtendedMap } from "./host.js";
 import type { XrPose } from "./poses.js";
 import type { Resolver, ResolverQuery } from "./resolver.js";
+import { withoutEmptyConditions } from "./strict-filters.js";
 import { type CallOptions, finiteNumbers, type Init, newRequestId, sleep } from "./transport.js";
 
 /**
@@ -178,7 +179,8 @@ export class Device {
   }
 
   /** As `download`, and returns what it has left out. */
-  downloadWithReport(query: ResolverQuery, options: DownloadOptions = {}): Promise<Downloaded> {
+  async downloadWithReport(query: ResolverQuery, options: DownloadOptions = {}): Promise<Downloaded> {
+    this.client.checkFilters(query);
     return this.run(query, this.status.clears, options);
   }
 
@@ -368,8 +370,9 @@ export class Device {
     let step = await this.call<Downloaded>("download", fields);
     for (let maps = 0; step.method;) {
       let failure: AnchorholdError | undefined;
+      const request = withoutEmptyConditions(step.request ?? {});
       // The module knows the types: to this code the four methods are alike.
-      const reply = await this.client.call(step.method.split("/")[1] as "Locate", step.request ?? {}, options).then((response) => ({ response }), (error: unknown) => {
+      const reply = await this.client.call(step.method.split("/")[1] as "Locate", request, options).then((response) => ({ response }), (error: unknown) => {
         if (error instanceof AnchorholdError) return { reason: reasonForDevice(failure = error) };
         throw error;
       });

@@ -7,6 +7,7 @@ import { AnchorholdError, errorOf, unanswered } from "./error.js";
 import { type HedgePlan, Hedging } from "./hedge.js";
 import type { JpegEncoder } from "./jpeg.js";
 import { sleep } from "./sleep.js";
+import { checkFilters } from "./strict-filters.js";
 
 export { sleep };
 
@@ -31,6 +32,12 @@ export interface ClientOptions {
   retry?: boolean;
   /** Encodes frames. By default `OffscreenCanvas` does. Node.js has none, and sends pixels without this. */
   encodeJpeg?: JpegEncoder | undefined;
+  /**
+   * Refuses with a `TypeError` a filter that has an `undefined` property, or an empty or `null` field such as `creator` or `expression`.
+   * Set it: by default such a condition is dropped, so a backend that lacks a parameter lists every user's anchors.
+   * A filter's own fields may still be `undefined`.
+   */
+  strictFilters?: boolean | undefined;
 }
 
 export interface CallOptions {
@@ -186,7 +193,13 @@ export class Transport {
     return this.#options.timeoutMs;
   }
 
+  /** Throws what `strictFilters` refuses, if that is set. */
+  checkFilters(request: object): void {
+    if (this.#options.strictFilters) checkFilters(request);
+  }
+
   async unary(method: keyof Methods, request: object, options: CallOptions): Promise<unknown> {
+    this.checkFilters(request);
     const effect = METHODS[method][1];
     const given = (request as { requestId?: string }).requestId;
     const requestId = effect === "write" ? (given === undefined || given === "" ? newRequestId() : given) : undefined;

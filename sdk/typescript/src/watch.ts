@@ -79,6 +79,7 @@ class Stream {
 }
 
 function open(transport: Transport, request: Init<WatchRequest>, options: RunOptions): Promise<[Stream, WatchResponse]> {
+  transport.checkFilters(request);
   const message = new TextEncoder().encode(JSON.stringify(request, finiteNumbers));
   const body = new Uint8Array(HEADER_BYTES + message.length);
   new DataView(body.buffer).setUint32(1, message.length);
