@@ -71,7 +71,7 @@ class Scripted(unittest.TestCase):
 
 class Recipes(unittest.TestCase):
     def test_the_recipes_answer_their_questions(self):
-        (questions, fixture), page = blocks("python"), {}
+        (questions, paging, _, fixture), page = blocks("python"), {}
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         path = f"{Path(cluster.BINARY).parent}{os.pathsep}{os.environ['PATH']}"
         self.enterContext(mock.patch.dict(os.environ, PATH=path, XDG_RUNTIME_DIR=str(directory)))
@@ -81,7 +81,7 @@ class Recipes(unittest.TestCase):
         address, key = self.enterContext(page["empty_cluster"](directory, *flags))
         os.environ.update(ANCHORHOLD_ENDPOINTS=address, ANCHORHOLD_API_KEY=key)
         client = self.enterContext(ah.Client())
-        urgent, minor, _ = (
+        urgent, minor, closed = (
             client.create_anchor(
                 ah.GeoPose(47, 8), properties={"site": "A", "status": status, "priority": priority}
             )
@@ -89,13 +89,23 @@ class Recipes(unittest.TestCase):
         )
 
         exec(questions, page)
-        page["client"].close()
+        self.enterContext(page["client"])
         self.assertEqual((page["tickets"], page["by_site"], page["total"]), ([urgent], {"A": 1}, 3))
-        by_age = sorted(page["changed"], key=lambda it: it.create_time, reverse=True)
-        self.assertEqual((page["newest"], len(by_age)), (by_age, 3))
+        by_age = sorted(
+            [urgent, minor, closed], key=lambda it: (-it.create_time.timestamp(), it.id)
+        )
+        self.assertEqual(page["newest"], by_age)
         self.assertAlmostEqual(page["markers"]["8/133/90"].latitude_deg, 47, places=6)
         self.assertEqual(client.get_anchor(urgent).properties["status"], "assigned")
         self.check_resolve_log(client, urgent, minor)
+        exec(paging, page)
+        self.check_pages(client, page["tickets_page"])
+
+    def check_pages(self, client, tickets_page):
+        new = ah.NewAnchor(ah.GeoPose(47, 8), properties={"status": "open", "priority": "4"})
+        tickets = sorted(client.create_anchors([new] * 25), key=lambda it: it.id)
+        first, token = tickets_page()
+        self.assertEqual((first, tickets_page(token)), (tickets[:20], (tickets[20:], "")))
 
     def check_resolve_log(self, client, found, unused):
         folders = "--model=demo/scene/sparse", "--images=demo/scene/images"
