@@ -259,11 +259,73 @@ await step("a search has a total, the map fits and counts all of it, and an expr
   }
   await shows(page, "#filter", MARKUP);
   assert.equal(await page.locator("main img, main b").count(), 0);
-  await search("properties.priority > 0 and tags:*");
+  await search("properties.priority > 0 xor tags:*");
   await shows(page, "#results [role=alert]", "position 25");
   await demo.run("anchor", "rm", "--where", "properties.priority:*", "--yes");
   await shows(page, "#map-status", "No anchors in");
   await page.getByRole("button", { name: "Remove the filter" }).click();
+});
+
+await step("a condition that was taken as plain text is offered as an expression, and a doubtful expression gets a warning", async () => {
+  for (const text of ['name = "place 2"', "name==place 2", "name=place 2 OR tag:none"]) {
+    await search(text);
+    await shows(page, "#results h2", `With ${text}`);
+    await page.locator("#results .suggestion button").click();
+    await shows(page, "#results h3", "place 2");
+    assert.match(await page.getByRole("searchbox").inputValue(), /^properties.name = "place 2"/);
+  }
+  await search('properties.name != "stop*"');
+  await shows(page, "#results .warning", "* is plain text, not a wildcard");
+  await shows(page, "#results .total", "anchors");
+  await page.getByRole("button", { name: "Remove the filter" }).click();
+});
+
+await step("a position lists all anchors that are as near as the eighth, up to 50", async () => {
+  const create = (count: number, latitudeDeg: number): Promise<unknown> => call("BatchCreateAnchors", {
+    anchors: Array.from({ length: count }, (_, heightM) => ({ pose: { geo: { latitudeDeg, longitudeDeg: -30, heightM } }, tags: ["stacked"] })),
+  });
+  await create(3, -30.001);
+  for (const [added, listed, hasMore] of [[7, 10, false], [1, 8, false], [4, 12, false], [38, 50, false], [1, 50, true]] as const) {
+    await create(added, -30);
+    await search("");
+    await search("-30, -30.0001");
+    await shows(page, "#results h2", "Nearest to -30.0000");
+    assert.equal(await page.locator("#results .hits li").count(), listed);
+    assert.equal((await page.locator("#results").innerText()).includes("More anchors are as near"), hasMore);
+  }
+  await demo.run("anchor", "rm", "--where", 'tags:"stacked"', "--yes");
+});
+
+await step("a value that looks like an expression is still found", async () => {
+  const pose = { geo: { latitudeDeg: 2, longitudeDeg: 2 } };
+  const { anchor: { id } } = await call("CreateAnchor", { anchor: { pose, creator: '"ann"', properties: { name: "alias in (doubt)", size: '"XL"' } } });
+  for (const text of ['creator:"ann"', "alias in (doubt)", 'size="XL"']) {
+    await search("");
+    await search(text);
+    await shows(page, "#results h3", "alias in (doubt)");
+    assert.equal(await page.locator("#results .suggestion").count(), 0);
+  }
+  await call("DeleteAnchor", { id });
+});
+
+await step("if a node refuses to search within text, a word must match as a whole", async () => {
+  const json = { code: "invalid_argument", reason: "FIELD_INVALID", message: "a colon is for tags", retry: "never", outcome: "not_applied" };
+  await page.route("**/ListAnchors", (route) => (route.request().postData()?.includes("alias:") ? route.fulfill({ status: 400, json }) : route.continue()));
+  await search("LACE 3");
+  await shows(page, "#results", /No anchor found.*The whole text must match/);
+  await page.unrouteAll({ behavior: "wait" });
+});
+
+await step("a word that equals no name is found within names and aliases, and the box takes every spelling of an expression", async () => {
+  for (const [text, total] of [
+    ["LACE 3", "1 anchor"], ["ALL-1", "11 anchors"], ["TOP 1", "61 anchors"], ["stop 1", "1 anchor"], ['alias:"ALL-2"', "11 anchors"],
+    ['alias in ("hall-1", "hall-2")', "2 anchors"], ['not (alias <> "hall-3" or not alias:*)', "1 anchor"], ['alias == "hall-4"', "1 anchor"],
+  ] as const) {
+    await search("");
+    await search(text);
+    await shows(page, "#results h2", text);
+    await shows(page, "#results .total", new RegExp(`^${total}$`));
+  }
 });
 
 await step("before an upgrade is finalized, the map and the search for a word still work", async () => {

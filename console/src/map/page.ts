@@ -54,6 +54,7 @@ export class MapPage {
       readLandmarks: async ({ id }) => (this.session?.account ? readLandmarks(this.session.account, id, this.session.signal) : []),
       readLinks: async (anchor) => (this.session?.account ? readLinks(this.session.account, anchor, this.session.signal) : { neighbors: [] }),
       onChoose: (id) => void this.find({ kind: "id", id }, false),
+      onSearch: (text) => this.type(text),
     });
     acceptPhotos((file) => void this.find({ kind: "photo", file, view: this.results.view, selected: this.results.selectedId }, true));
     addEventListener("hashchange", () => this.followLink());
@@ -125,6 +126,13 @@ export class MapPage {
     return !!id;
   }
 
+  /** Searches as if the user had typed `text`. */
+  private type(text: string): void {
+    inputById("search").value = text;
+    this.submit(text);
+    byId("search").focus();
+  }
+
   private submit(text: string): void {
     if (location.hash.startsWith("#anchor=")) history.replaceState(null, "", "#");
     if (text === "") {
@@ -144,13 +152,8 @@ export class MapPage {
     this.filter = query?.filter ?? {};
     this.layer?.setFilter(this.filter);
     this.followView();
-    const clear = (): void => {
-      inputById("search").value = "";
-      this.submit("");
-      byId("search").focus();
-    };
     update(byId("filter"), query && withAttributes(
-      button("filter", "tag", clear, `Only ${query.text} ×`), { "aria-label": `Remove the filter ${query.text}` },
+      button("filter", "tag", () => this.type(""), `Only ${query.text} ×`), { "aria-label": `Remove the filter ${query.text}` },
     ));
   }
 
@@ -168,7 +171,7 @@ export class MapPage {
       return;
     }
     this.results.show(found);
-    if (found.filter || query.kind === "word") this.setFilter(found.filter);
+    if (found.filter || query.kind === "word" || query.kind === "either") this.setFilter(found.filter);
     if (movesMap) this.fit(query, found);
   }
 

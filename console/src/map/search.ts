@@ -10,14 +10,17 @@ import { localOf } from "./anchors.js";
 import type { LonLat } from "./cells.js";
 import { count, readExtent } from "./counts.js";
 import { localizePhoto, type PhotoQuery, type Preview } from "./photo.js";
+import { suggestExpression } from "./suggestion.js";
 import type { Filter } from "./viewport.js";
-import { asSearch, hasWord, wordExpression, type WordField } from "./words.js";
+import { warningsAbout } from "./warnings.js";
+import { asSearch, hasWord, withinExpression, wordExpression, type WordField } from "./words.js";
 
 export type Query =
   | { kind: "near"; position: LonLat }
   | { kind: "id"; id: string }
   | { kind: "space"; space: number }
   | { kind: "word"; text: string }
+  | { kind: "either"; plain: Query; expression: string }
   | FilterQuery
   | PhotoQuery;
 
@@ -31,6 +34,10 @@ export interface Found {
   title: string;
   hits: { anchor: Anchor; distanceM?: number | undefined; localized?: LocalizedAnchor }[];
   note?: string | undefined;
+  /** Where the searched expression may mean something else. */
+  warnings?: string[];
+  /** The expression that a search without hits was probably meant as. */
+  suggestion?: string | undefined;
   /** How many anchors match. */
   total?: number | undefined;
   /** Positions that span all matches, if `hits` are only some. */
@@ -53,6 +60,8 @@ export interface MapPart {
 export const LANDMARKS_FORMAT = "anchorhold.landmarks/1";
 
 const NEAREST = 8;
+/** Distances that differ by less are equal. */
+const TIE_M = 0.001;
 const LISTED_MAX = 50;
 const PLAN_ANCHORS_MAX = 1000;
 const TAG_BYTES_MAX = 64;
@@ -63,9 +72,24 @@ const SAMPLED_MAX = 500;
 const PAGES_MAX = 5;
 /** How an expression begins. With any other comparison too, the node then says what is wrong. */
 const EXPRESSION = /^(NOT\b|[(\s])*(properties\.|tags\s*:|(alias|creator|quality|(create|update|expire)_time)\s*(=|:\s*\*)|[\w.-]+\s*(!=|[<>]))/;
+/** Spellings of an expression that may also be a name, an alias, a creator or a property's value. */
+const MAYBE_EXPRESSION = new RegExp(
+  String.raw`^([Nn][Oo][Tt]\b|[(\s])*(properties\.|tags\s*:|(alias|creator|quality|(create|update|expire)(_time|Time))`
+  + String.raw`(\s*(!=|[<>]|==?\s*["']|:\s*["'*])|\s+[Ii][Nn]\s*\()|(alias|creator|quality)\s*=)`,
+);
 
 /** Throws an error that says what is wrong with `text`. */
 export function parseQuery(text: string): Query {
+  if (EXPRESSION.test(text)) return asExpression(text);
+  const plain = parsePlain(text);
+  return MAYBE_EXPRESSION.test(text) ? { kind: "either", plain, expression: text } : plain;
+}
+
+function asExpression(text: string): FilterQuery {
+  return { kind: "filter", filter: { expression: text }, text };
+}
+
+function parsePlain(text: string): Query {
   const [, lat, lon] = /^([-+]?\d+(?:\.\d*)?)\s*[,\s]\s*([-+]?\d+(?:\.\d*)?)$/.exec(text) ?? [];
   if (lat && lon) {
     if (Math.abs(Number(lat)) > 90 || Math.abs(Number(lon)) > 180) {
@@ -74,7 +98,6 @@ export function parseQuery(text: string): Query {
     return { kind: "near", position: [Number(lon), Number(lat)] };
   }
   if (/^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i.test(text)) return { kind: "id", id: text.toLowerCase() };
-  if (EXPRESSION.test(text)) return { kind: "filter", filter: { expression: text }, text };
   if (text.startsWith("alias:")) return { kind: "id", id: text };
   if (text.startsWith("space:")) {
     if (!/^space:\s*\d{1,9}$/.test(text)) throw new Error("write a local space by its number, such as space:7");
@@ -124,13 +147,30 @@ async function hitsOf(account: Credential, query: Query, filter: Filter, signal:
       const found = { ...listed(`In local space ${query.space}`, space), space };
       return space.isPartial ? withTotal(found, count(account, { space: { kind: { case: "local", value: query.space } } }, signal)) : found;
     }
-    case "filter":
-      return byFilter(account, query, signal);
+    case "either": {
+      const plain = await hitsOf(account, query.plain, filter, signal).catch(unless("not_found", "invalid_argument"));
+      return plain && plain.hits.length > 0 ? plain : hitsOf(account, asExpression(query.expression), filter, signal);
+    }
+    case "filter": {
+      const [found, { expression }] = [await byFilter(account, query, signal), query.filter];
+      return expression ? { ...found, warnings: warningsAbout(expression) } : withSuggestion(found, query.text);
+    }
     case "word":
-      return byWord(account, query.text, signal);
+      return withSuggestion(await byWord(account, query.text, signal), query.text);
     case "photo":
       return localizePhoto(account, query, filter, signal);
   }
+}
+
+/** For `catch`: an error with one of these codes gives no result, and any other is thrown again. */
+function unless(...codes: string[]): (error: unknown) => undefined {
+  return (error) => {
+    if (!codes.includes(codeOf(error))) throw error;
+  };
+}
+
+function withSuggestion(found: Found, text: string): Found {
+  return found.hits.length > 0 ? found : { ...found, suggestion: suggestExpression(text) };
 }
 
 /** Unset if there is no such anchor. */
@@ -162,7 +202,7 @@ async function withTotal(found: Found, counting: Promise<{ total: number }>): Pr
   }
 }
 
-/** Tries a word as an alias, a name and a tag. If it is none of them, as the value of other properties. */
+/** Tries a word as an alias, a name and a tag. If it is none of them, as the value of other properties, and last as a part of a name or alias. */
 async function byWord(account: Credential, word: string, signal: AbortSignal): Promise<Found> {
   const find = async (fields: WordField[]): Promise<Found | undefined> => {
     const found = await inFields(account, word, fields, signal);
@@ -178,8 +218,20 @@ async function byWord(account: Credential, word: string, signal: AbortSignal): P
   const sample = await list(account, { filter: {} }, SAMPLED_MAX, signal);
   const names = [...new Set(sample.anchors.flatMap((it) => Object.keys(it.properties)))].filter((it) => it !== "name");
   const others = names.slice(0, OTHER_PROPERTIES_MAX).map((property) => ({ property }));
-  const note = "The whole text must match. For a property, write key=value.";
-  return await find(others) ?? { title: `With the alias, name or tag ${word}`, hits: [], note };
+  const found = await find(others) ?? await withinNames(account, word, signal);
+  if (found && found.total !== 0) return found;
+  const note = `${found ? "" : "The whole text must match. "}For a property, write key=value.`;
+  return { title: `With the alias, name or tag ${word}`, hits: [], note };
+}
+
+/** Unset if the cluster cannot search within text: a node of 0.7.0 refuses the spelling. */
+async function withinNames(account: Credential, word: string, signal: AbortSignal): Promise<Found | undefined> {
+  const expression = withinExpression(word);
+  if (!expression) return undefined;
+  const query: FilterQuery = { kind: "filter", filter: { expression }, text: `${word} in the name or alias` };
+  const found = await byFilter(account, query, signal).catch(unless("invalid_argument", "failed_precondition"));
+  // A few anchors are shown among their neighbors.
+  return found && found.total === found.hits.length ? { ...found, filter: undefined } : found;
 }
 
 /** By one expression. Before an upgrade is finalized, by the first field that has the exact word. */
@@ -208,19 +260,28 @@ async function readSpace(account: Credential, number: number, signal: AbortSigna
   return { number, ...await list(account, { space: { kind: { case: "local", value: number } } }, PLAN_ANCHORS_MAX, signal) };
 }
 
+/** Also lists those that are as near as the last one: no zoom separates anchors that share a position. */
 async function nearest(account: Credential, [lon, lat]: LonLat, filter: Filter, signal: AbortSignal): Promise<Found> {
   const position = { case: "geo", value: { latitudeDeg: lat, longitudeDeg: lon } } as const;
   // A confined token may start outside its area only with a radius that reaches it.
   const radius = account.who.scope ? { radiusM: 30_000_000 } : {};
-  const { anchors, completeness } = await account.client(LocateService).locate({
-    criterion: { case: "nearPoint", value: { point: { case: "horizontal", value: { position } }, k: NEAREST, ...radius } },
-    filter,
-  }, within(signal));
-  return {
-    title: `Nearest to ${lat.toFixed(4)}, ${lon.toFixed(4)}`,
-    hits: anchors.flatMap(({ anchor, distanceM }) => (anchor ? [{ anchor, distanceM }] : [])),
-    note: completeness?.complete === false ? "A shard did not answer, so nearer anchors may exist." : undefined,
+  // One more than `countMax` tells whether others are as near.
+  const locate = async (countMax: number): Promise<{ hits: Found["hits"]; isPartial: boolean }> => {
+    const { anchors, completeness } = await account.client(LocateService).locate({
+      criterion: { case: "nearPoint", value: { point: { case: "horizontal", value: { position } }, k: countMax + 1, ...radius } },
+      filter,
+    }, within(signal));
+    const limitM = (anchors[NEAREST - 1]?.distanceM ?? Infinity) + TIE_M;
+    const hits = anchors.flatMap(({ anchor, distanceM }) => (anchor && (distanceM ?? 0) <= limitM ? [{ anchor, distanceM }] : []));
+    return { hits, isPartial: completeness?.complete === false };
   };
+  const first = await locate(NEAREST);
+  const { hits, isPartial } = first.hits.length > NEAREST ? await locate(LISTED_MAX) : first;
+  const notes = [
+    hits.length > LISTED_MAX && `More anchors are as near as these ${LISTED_MAX}.`,
+    isPartial && "A shard did not answer, so nearer anchors may exist.",
+  ];
+  return { title: `Nearest to ${lat.toFixed(4)}, ${lon.toFixed(4)}`, hits: hits.slice(0, LISTED_MAX), note: notes.filter(Boolean).join(" ") || undefined };
 }
 
 interface Listing {

@@ -1,4 +1,4 @@
-// Turns a searched word into an expression. Nodes compare text exactly, so it names the word's usual capitalizations.
+// Turns a searched word into an expression. `=` compares text exactly, so it names the word's usual capitalizations.
 
 import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
 
@@ -11,14 +11,23 @@ function spellings(word: string): string[] {
   return [...new Set([word, lower, lower.replace(/^./u, capitals), lower.replace(/(?<=^|[\s-])./gu, capitals), capitals(word)])];
 }
 
-function quoted(text: string): string {
+export function quoted(text: string): string {
   return `"${text.replace(/["\\]/g, "\\$&")}"`;
 }
 
 /** For up to six fields. Empty if there are none, or if it would be too long. */
 export function wordExpression(word: string, fields: WordField[]): string {
   const tests = fields.map((it) => (it === "tag" ? "tags:" : it === "alias" ? "alias=" : `properties.${quoted(it.property)}=`));
-  const expression = tests.flatMap((test) => spellings(word).map((it) => test + quoted(it))).join(" OR ");
+  return anyOf(tests.flatMap((test) => spellings(word).map((it) => test + quoted(it))));
+}
+
+/** True if the name or the alias contains the word, in any case. Empty if it would be too long. */
+export function withinExpression(word: string): string {
+  return anyOf([`properties.name:${quoted(word)}`, `alias:${quoted(word)}`]);
+}
+
+function anyOf(tests: string[]): string {
+  const expression = tests.join(" OR ");
   return new TextEncoder().encode(expression).length <= EXPRESSION_BYTES_MAX ? expression : "";
 }
 

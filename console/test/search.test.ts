@@ -1,0 +1,51 @@
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { test } from "node:test";
+import { parseQuery } from "../src/map/search.js";
+import { suggestExpression } from "../src/map/suggestion.js";
+import { warningsAbout } from "../src/map/warnings.js";
+import { withinExpression } from "../src/map/words.js";
+
+await test("an expression gets the warnings that the commands give", () => {
+  const table = JSON.parse(readFileSync("../tests/queries/warnings.json", "utf8")) as { expression: string; warnings: string[] }[];
+  assert.ok(table.length > 0);
+  assert.deepEqual(table.map(({ expression }) => ({ expression, warnings: warningsAbout(expression) })), table);
+});
+
+await test("a spelling that may be plain text is an expression only in the second place", () => {
+  for (const text of ['alias == "a"', 'alias <> "a"', 'properties.a IN ("b")', 'properties.name:"a"', 'createTime > "2027-01-04"']) {
+    assert.deepEqual(parseQuery(text), { kind: "filter", filter: { expression: text }, text });
+  }
+  assert.deepEqual(parseQuery('alias:"a"'), { kind: "either", plain: { kind: "id", id: 'alias:"a"' }, expression: 'alias:"a"' });
+  for (const text of ["creator:'a'", 'creator in("a")', 'not tags:"a"', "Not (quality > 0.5)", 'NOT alias:"a"', "expireTime:*", 'updateTime = "2027-01-04"']) {
+    assert.equal(parseQuery(text).kind, "either", text);
+  }
+  for (const text of ["not here", "notes", "alias inn", "creator in residence"]) assert.deepEqual(parseQuery(text), { kind: "word", text });
+  assert.deepEqual(parseQuery("createTime=2027"), { kind: "filter", filter: { properties: { createTime: "2027" } }, text: "createTime=2027" });
+});
+
+await test("conditions in plain text are rewritten as an expression", () => {
+  for (const [text, expression] of [
+    ['country = "CH"', 'properties.country = "CH"'],
+    ["country='CH'", "properties.country = 'CH'"],
+    ["country==CH", 'properties.country = "CH"'],
+    ["country=CH AND tag:iata", 'properties.country = "CH" AND tags:"iata"'],
+    ["tag:iata and creator:ann", 'tags:"iata" AND creator = "ann"'],
+    ["a=1 b = 2", 'properties.a = "1" AND properties.b = "2"'],
+    ["a=1, b>=2 || c<>x", '(properties.a = "1" AND properties.b >= 2) OR properties.c != "x"'],
+    ["Asset Type == O'Hare && addr:city=St John's", `properties."Asset Type" = "O'Hare" AND properties."addr:city" = "St John's"`],
+    ['name="a=1 and b=2"', 'properties.name = "a=1 and b=2"'],
+    ['a==b"\\', String.raw`properties.a = "b\"\\"`],
+    ["tag:pump,valve", '(tags:"pump" OR tags:"valve")'],
+    ['status in (open, "a,b") and a=1', 'properties.status IN ("open", "a,b") AND properties.a = "1"'],
+    ['name:"heath"', 'properties.name:"heath"'],
+  ] as const) assert.equal(suggestExpression(text), expression);
+  for (const text of ["country=CH", "country = CH", "name=Bed and Breakfast", "a=b=c", "a=", "tag:a b", "creator:ann", "Zurich", "Inn in Bern"]) {
+    assert.equal(suggestExpression(text), undefined, text);
+  }
+});
+
+await test("a word within text stays text", () => {
+  assert.equal(withinExpression('" OR \\'), String.raw`properties.name:"\" OR \\" OR alias:"\" OR \\"`);
+  assert.equal(withinExpression("a".repeat(1100)), "");
+});
