@@ -114,6 +114,7 @@ class Calls(unittest.TestCase):
             (ah.Sphere(origin, 5), low),
             (ah.Box(3, (0, -1, 40), (5, 1, 60)), high),
             (ah.Rectangle(south_deg=-41, west_deg=179, north_deg=-39, east_deg=-179), east),
+            (ah.Rectangle(south_deg=-41, west_deg=179, north_deg=-39, east_deg=181), east),
         ]:
             self.assertEqual(list(client.list_anchors(region=region)), [expected])
 
