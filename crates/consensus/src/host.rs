@@ -6,6 +6,7 @@ mod catalog;
 pub(crate) mod catalog_recovery;
 pub(crate) mod copy_check;
 pub(crate) mod run_history;
+pub(crate) mod run_log;
 mod fencing;
 pub(crate) mod failover;
 pub(crate) mod finalize;
@@ -34,10 +35,9 @@ use std::time::Duration;
 use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, CatalogState};
 use anchorhold_model::{KeyRange, NodeId, ReplicaId, ShardDescriptor, ShardId, Timestamp};
 use anchorhold_storage::{Batch, DiskState, GroupId, StateError};
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -96,7 +96,7 @@ pub struct HostStart {
     /// Peer addresses known beside those in the catalog (`host:port`). Of this node's own entries, the
     /// first is the catalog's, and the others are where it was started before, in order.
     pub peers: Vec<(NodeId, String)>,
-    /// When the directory has run, this start included.
+    /// When the directory has run before.
     pub runs: run_history::RunHistory,
     /// Timers and bounds.
     pub config: ConsensusConfig,
@@ -186,6 +186,7 @@ impl Host {
             Stamp::new(format, seams.offload.clone()),
             seams.seed,
         );
+        copy_check::note_service(&start, &peers);
         for (node, address) in &start.peers {
             // A catalog that replays these must not undo what a handshake has said by then.
             peers.set_registered_address(*node, address);
@@ -218,12 +219,7 @@ impl Host {
         parts.births.load(&*parts.seams.state)?;
         parts.merges.load(&*parts.seams.state)?;
         let catalog = open_catalog(&parts, &start.identity).await?;
-        let registry = Registry {
-            identity: start.identity.clone(),
-            parts,
-            replicas: RwLock::default(),
-            catalog: ArcSwap::new(catalog),
-        };
+        let registry = Registry::new(&start, parts, catalog);
         let history = AddressHistory::new(&start, &registry);
         let host = Self {
             inner: Arc::new(Inner {

@@ -64,6 +64,7 @@ pub use host::merge::MergeError;
 pub use host::recovery::{Recovery, RecoverySurvey};
 pub use host::reload::Reload;
 pub use host::run_history::RunHistory;
+pub use host::run_log::RunLog;
 pub use host::split::{SplitDone, SplitError};
 pub use host::{BrokenReplica, CallHandler, Host, HostStart, NodeRegistration, founder};
 pub use log::fence::Fence;

@@ -113,11 +113,16 @@ fn response(question: &LinkMessage, result: Result<Bytes, String>) -> LinkMessag
     }
 }
 
-/// A padded probe gets its padding back, and any other this node's delays and the catalog's applied index.
+/// A padded probe gets its padding back, and any other this node's delays, the catalog's applied index and,
+/// from format 9 on, its acknowledged writes.
 fn answer_probe(host: &Host, probe: &LinkMessage) -> LinkMessage {
     let content = if probe.content.is_empty() {
         let applied = host.catalog_replica().status().applied_index.unwrap_or(0);
-        wire::encode(&(host.fitness().delays(), applied))
+        let state = (host.fitness().delays(), applied);
+        match host.runs().own_writes() {
+            Some(writes) => wire::encode(&(state, writes)),
+            None => wire::encode(&state),
+        }
     } else {
         probe.content.clone()
     };

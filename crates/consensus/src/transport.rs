@@ -241,8 +241,8 @@ impl Peers {
     }
 
     /// Takes in why a peer has refused this node, and the failover records that it sent along.
-    fn heed(&self, refusal: &Status) {
-        self.belonging.heed(refusal);
+    fn heed(&self, address: &str, refusal: &Status) {
+        self.belonging.heed_peer(address, refusal);
         let hello = refusal.details().strip_prefix(FAILOVERS).map(PeerHello::decode);
         if let Some(Ok(hello)) = hello {
             self.learn_failovers(&hello);
@@ -439,7 +439,7 @@ impl Peers {
                 Ok(reply.content)
             }
             Ok(Err(status)) => {
-                self.heed(&status);
+                self.heed(&peer.place.address.load(), &status);
                 // A port that requires TLS passes no plaintext call on.
                 let sent = !gate.cancel() && reason_of(&status) != Some(Reason::TlsRequired);
                 Err(unreachable(sent, status.message().to_owned()))

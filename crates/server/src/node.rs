@@ -173,7 +173,7 @@ impl Node {
         let calls = Calls::default();
         let start = HostStart {
             identity: identity.clone(),
-            runs: copies::begin_run(&data_dir, &registration.peer_address, seams.clock.wall()),
+            runs: data_dir.runs(),
             node: registration,
             found: bootstrap::cluster_to_create(&config, &data_dir, &identity)?,
             peers,

@@ -1,5 +1,7 @@
 //! One node's directory runs in two places, and nodes move to other addresses.
 
+mod two_clusters;
+
 use std::cell::RefCell;
 use std::fs;
 use std::net::TcpListener;

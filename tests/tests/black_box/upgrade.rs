@@ -239,7 +239,7 @@ async fn check_conversion(cluster: &ProcessCluster, directory: &Path) {
     assert!(files(&directory.join("maps-converted")) == recorded, "converted feature maps");
 }
 
-/// The node that had moved adds this start to its recorded runs.
+/// The node that had moved adds this start to its recorded runs. No node counts writes before it is finalized.
 async fn check_runs(cluster: &ProcessCluster, directory: &Path) {
     let nodes = cluster.state().unwrap().nodes;
     let own = nodes.iter().find(|node| node.name == "f1").unwrap().peer_address.to_string();
@@ -252,6 +252,10 @@ async fn check_runs(cluster: &ProcessCluster, directory: &Path) {
         if addresses == ["f0.invalid:6481", "f1.invalid:6481", &own] { Ok(()) } else { Err(runs) }
     })
     .await;
+    for node in nodes {
+        let runs = fs::read_to_string(node.data_dir.join("runs")).unwrap();
+        assert!(!runs.contains("writes"), "{runs}");
+    }
 }
 
 /// The data format of a node's directory.

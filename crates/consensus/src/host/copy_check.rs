@@ -1,7 +1,8 @@
 //! Decides which of two processes goes on when one node's directory runs in two places.
 //!
 //! The one whose address is in the catalog does, and only a quorum of the catalog says so: a peer that
-//! lags must not end the right one. `docs/internals/replication.md` lists the checks.
+//! lags must not end the right one. If each has a quorum of its own, `run_history` decides.
+//! `docs/internals/replication.md` lists the checks.
 //!
 //! Not here: asking at a peer's known address (`transport::address`), keeping the verdict (`server`).
 
@@ -9,25 +10,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use anchorhold_model::NodeId;
 use anchorhold_model::catalog::CatalogState;
-use anchorhold_model::{NodeId, Timestamp};
-use anchorhold_proto::peer_v1::PeerHello;
+use anchorhold_proto::peer_v1::{MoveReport, PeerHello};
 use futures::future::join_all;
 use tonic::{Code, Status};
 
-use crate::format::protocol::FORMAT_8;
+use crate::format::protocol::{FORMAT_8, FORMAT_9};
 use crate::host::identity_check::{ask_same_node, runs_at};
 use crate::host::join::catalog_answers;
 use crate::host::registry::Registry;
-use crate::host::run_history::RunHistory;
+use crate::host::run_log::{RunLog, milliseconds};
 use crate::host::{Host, HostStart};
 use crate::seams::Seams;
+use crate::transport::Peers;
 use crate::transport::rejection::RUNS_AT;
 
 /// Between two looks at the former addresses, or at a registration that is not this node's.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for the catalog's current state before it registers. Its replica may be broken.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
+/// How long a node waits for its peers' numbers of writes. The caller waits 2 s for the verdict.
+const WRITES_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many of the latest former addresses are looked at.
 const FORMER_MAX: usize = 3;
 /// No run is recorded before format 8. A caller that has moved then is the copy if this node has run for so long.
@@ -44,7 +48,6 @@ pub(super) struct AddressHistory {
     /// Whether the directory was started before. Its catalog may not show that until it has caught up.
     pub(super) has_run: bool,
     started: Duration,
-    runs: RunHistory,
 }
 
 impl AddressHistory {
@@ -67,26 +70,27 @@ impl AddressHistory {
         let is_complete = AtomicBool::new(!own.is_empty());
         let started = registry.parts().seams.clock.monotonic();
         let has_run = 1 < own.len();
-        Self {
-            former,
-            expected: expected.collect(),
-            is_complete,
-            has_run,
-            started,
-            runs: start.runs.clone(),
-        }
+        Self { former, expected: expected.collect(), is_complete, has_run, started }
     }
 }
 
 impl Host {
-    /// When this node's directory has run, as of this start.
-    pub fn runs(&self) -> &RunHistory {
-        &self.inner.history.runs
+    /// When this node's directory has run, and what its cluster has acknowledged meanwhile.
+    pub fn runs(&self) -> &RunLog {
+        self.registry().runs()
     }
 
     /// Where this node runs, if this process was found to be a copy of it.
     pub fn original(&self) -> tokio::sync::watch::Receiver<Option<String>> {
         self.peers().belonging.original.subscribe()
+    }
+}
+
+/// Notes whose refusals count, before any peer is called.
+pub(super) fn note_service(start: &HostStart, peers: &Peers) {
+    if start.runs.has_writes_at(&start.node.peer_address) {
+        let others = start.peers.iter().filter(|(node, _)| *node != start.identity.node_id);
+        peers.belonging.served_with.get_or_init(|| others.map(|(_, at)| at.clone()).collect());
     }
 }
 
@@ -136,17 +140,46 @@ pub(crate) async fn check_sender(host: &Host, hello: &PeerHello) -> Result<(), S
         }
     } else if !hello.address.is_empty() && hello.address != *own_address {
         // The sender has moved away from here, and a quorum has registered it: see `look_back`.
-        let history = &host.inner.history;
-        let is_settled = history.started + SETTLED_AFTER <= host.parts().seams.clock.monotonic();
-        let move_time = (hello.move_time_ms != 0).then_some(Timestamp(hello.move_time_ms));
-        let is_original =
-            move_time.and_then(|it| history.runs.was_running(it)).unwrap_or(is_settled);
-        if is_original && host.original().borrow().is_none() {
+        if judges_this_node(host, hello) {
+            return Ok(());
+        }
+        if Box::pin(stays(host, hello)).await && host.original().borrow().is_none() {
             return Err(Box::pin(refusal(host, own.node_id, own_address)).await);
         }
         host.peers().belonging.note_copy(&hello.address);
     }
     Ok(())
+}
+
+/// Whether this node calls the sender too, and leaves the verdict to it. Two verdicts could refuse both.
+/// The later move counts. Both sides compare the same two times, so exactly one of them decides.
+fn judges_this_node(host: &Host, hello: &PeerHello) -> bool {
+    let Some(theirs) = &hello.move_report else { return false };
+    let (_, own) = host.runs().history().move_from(&hello.address);
+    host.inner.history.former.contains(&hello.address)
+        && (theirs.copy_time_ms, &hello.address)
+            < (own.copy_time_ms, &host.registration().peer_address)
+}
+
+/// Whether this node goes on, and not the sender, which has moved away from here.
+async fn stays(host: &Host, hello: &PeerHello) -> bool {
+    let clock = &host.parts().seams.clock;
+    let called = clock.monotonic();
+    host.runs().ask_peers(WRITES_TIMEOUT).await;
+    let (runs, now) = (host.runs().history(), clock.monotonic());
+    let uptime = now.saturating_sub(host.inner.history.started);
+    let report = match hello.move_report {
+        Some(report) => {
+            let waited_ms = milliseconds(now.saturating_sub(called));
+            Some(MoveReport { age_ms: report.age_ms.saturating_add(waited_ms), ..report })
+        }
+        // Before format 9 the sender gives only a time by its own clock.
+        None => (hello.move_time_ms != 0).then(|| MoveReport {
+            age_ms: runs.now().0.saturating_sub(hello.move_time_ms),
+            ..MoveReport::default()
+        }),
+    };
+    report.and_then(|it| runs.stays(&it, milliseconds(uptime))).unwrap_or(SETTLED_AFTER <= uptime)
 }
 
 /// Whether this node may give its address to the catalog: not if a later copy of it has registered.
@@ -202,15 +235,19 @@ pub(crate) async fn look_back(host: Host) {
 async fn look_at(host: &Host, address: &str) {
     let (identity, Seams { dial, offload, .. }) = (host.identity(), &host.parts().seams);
     let own = &host.registration().peer_address;
-    let move_time = host.inner.history.runs.move_time(address);
-    let move_time = move_time.filter(|_| host.protocol().has_format(FORMAT_8)).unwrap_or_default();
     // First without an address: a node of another cluster would take itself for misplaced.
-    if runs_at(identity, address, dial, offload).await
+    let is_due = runs_at(identity, address, dial, offload).await
         && catalog_answers(host).await
-        && registered(host, identity.node_id).as_ref() == Some(own)
-        && let Some(refusal) =
-            ask_same_node(identity, address, (own, move_time.0), dial, offload).await
-    {
+        && registered(host, identity.node_id).as_ref() == Some(own);
+    if !is_due {
+        return;
+    }
+    host.runs().ask_peers(WRITES_TIMEOUT).await;
+    let (move_time, report) = host.runs().history().move_from(address);
+    let move_time_ms = if host.protocol().has_format(FORMAT_8) { move_time.0 } else { 0 };
+    let moved =
+        (own.as_str(), move_time_ms, host.protocol().has_format(FORMAT_9).then_some(report));
+    if let Some(refusal) = ask_same_node(identity, address, moved, dial, offload).await {
         host.peers().belonging.heed(&refusal);
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
-use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
+use anchorhold_proto::peer_v1::{CallRequest, MoveReport, PeerHello};
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use prost::Message as _;
@@ -127,7 +127,7 @@ pub async fn runs_at(
     dial: &Arc<dyn Dial>,
     offload: &Arc<dyn Offload>,
 ) -> bool {
-    let refusal = ask_same_node(identity, address, ("", 0), dial, offload).await;
+    let refusal = ask_same_node(identity, address, ("", 0, None), dial, offload).await;
     refusal.is_some_and(|refusal| refusal.details() == SAME_NODE)
 }
 
@@ -135,7 +135,7 @@ pub async fn runs_at(
 pub(super) async fn ask_same_node(
     identity: &Identity,
     address: &str,
-    (own_address, move_time_ms): (&str, u64),
+    (own_address, move_time_ms, move_report): (&str, u64, Option<MoveReport>),
     dial: &Arc<dyn Dial>,
     offload: &Arc<dyn Offload>,
 ) -> Option<Status> {
@@ -146,7 +146,9 @@ pub(super) async fn ask_same_node(
     let peers =
         Peers::new(identity.clone(), own_address.to_owned(), dial.clone(), 1, fencing, stamp, 0);
     let request = CallRequest {
-        hello: PeerHello { move_time_ms, ..peers.hello(identity.node_id) }.encode_to_vec().into(),
+        hello: PeerHello { move_time_ms, move_report, ..peers.hello(identity.node_id) }
+            .encode_to_vec()
+            .into(),
         kind: CallKind::Vitals.number(),
         content: Bytes::new(),
     };

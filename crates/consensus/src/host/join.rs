@@ -145,7 +145,9 @@ async fn search(host: Host, node: NodeRegistration, addresses: Vec<String>) {
                 let Ok(channel) = channel else { continue };
                 let asked = send(channel, Some(cluster_id), instance, &node);
                 let Ok(reply) = tokio::time::timeout(ONE_ANSWER_MAX, asked).await else { continue };
-                let Ok(reply) = reply.inspect_err(|it| host.peers().belonging.heed(it)) else {
+                let Ok(reply) =
+                    reply.inspect_err(|it| host.peers().belonging.heed_peer(address, it))
+                else {
                     continue;
                 };
                 let before = host.peers().addresses();

@@ -2,6 +2,7 @@
 //!
 //! Not here: rejecting the calls of other nodes (`host::identity_check`).
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -26,10 +27,22 @@ pub(crate) struct Belonging {
     pub(crate) was_sought_when_new: AtomicBool,
     /// Where this node runs, if this process is a copy of it.
     pub(crate) original: watch::Sender<Option<String>>,
+    /// The addresses of its peers at the start, if this directory's cluster has acknowledged writes since it came here.
+    pub(crate) served_with: OnceLock<Vec<String>>,
 }
 
 impl Belonging {
-    /// Takes in why a peer has refused a call.
+    /// Takes in why the node at an address has refused a call. One at another address than this
+    /// directory's peers may belong to a copy of the whole cluster, so it cannot outweigh acknowledged writes.
+    pub(crate) fn heed_peer(&self, address: &str, refusal: &Status) {
+        let is_stranger =
+            self.served_with.get().is_some_and(|all| !all.iter().any(|it| it == address));
+        if !(is_stranger && refusal.details().starts_with(RUNS_AT)) {
+            self.heed(refusal);
+        }
+    }
+
+    /// Takes in why a call was refused.
     pub(crate) fn heed(&self, refusal: &Status) {
         if refusal.details() == HAS_LEFT {
             self.note_leave();

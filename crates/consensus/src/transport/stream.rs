@@ -312,7 +312,7 @@ async fn connect(
         let mut answers = client
             .link(ReceiverStream::new(stream))
             .await
-            .inspect_err(|status| peers.heed(status))
+            .inspect_err(|status| peers.heed(address, status))
             .map_err(|status| Down::of_status(&status))?
             .into_inner();
         let first = answers.next().await.ok_or_else(|| "the peer closed the link".to_owned())?;

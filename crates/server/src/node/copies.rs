@@ -8,8 +8,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anchorhold_consensus::{Exit, FORMAT_8, Host, RunHistory, runs_at};
-use anchorhold_model::{NodeId, Timestamp};
+use anchorhold_consensus::{Exit, FORMAT_8, Host, runs_at};
+use anchorhold_model::NodeId;
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
@@ -66,31 +66,23 @@ pub(super) async fn exit_if_copy(host: Host, data_dir: Weak<DataDir>, exit: Arc<
     }
 }
 
-/// The directory's runs, with one that begins now.
-pub(super) fn begin_run(data_dir: &DataDir, address: &str, now: Timestamp) -> RunHistory {
-    let mut runs = data_dir.runs();
-    runs.start(address, now);
-    runs
-}
-
 /// Stores that this process has run until now.
 pub(super) fn note_run(core: &Core, data_dir: &DataDir) -> Result<(), DataDirError> {
     if !core.host.protocol().has_format(FORMAT_8) {
         return Ok(());
     }
-    let mut runs = core.host.runs().clone();
-    runs.extend_to(core.clock.wall());
+    let runs = core.host.runs().history();
     core.offload.blocking(|| data_dir.set_runs(&runs))
 }
 
-/// Does so at an interval, because a crash leaves no note.
+/// Does so at an interval and as its writes grow, because a crash leaves no note.
 pub(super) async fn record_run(core: Arc<Core>, data_dir: Weak<DataDir>) {
     let mut is_failing = false;
     while let Some(noted) = data_dir.upgrade().map(|data_dir| note_run(&core, &data_dir)) {
         if let (false, Err(error)) = (std::mem::replace(&mut is_failing, noted.is_err()), noted) {
             tracing::warn!(%error, "cannot note that this node runs; will retry");
         }
-        tokio::time::sleep(RUN_INTERVAL).await;
+        drop(tokio::time::timeout(RUN_INTERVAL, core.host.runs().note_due()).await);
     }
 }
 

@@ -1,0 +1,180 @@
+//! Two machines with a directory of one node. Times are true seconds, and each clock is off by its own amount.
+
+use super::*;
+
+const DAY: u64 = 86_400;
+/// When the old machine's directory is copied. It has run for a month by then.
+const COPIED: u64 = 1_000 * DAY;
+
+#[derive(Clone)]
+struct Machine {
+    history: RunHistory,
+    address: &'static str,
+    /// What its clock is ahead, in seconds.
+    offset: i64,
+    booted: u64,
+    time: u64,
+}
+
+impl Machine {
+    fn wall(&self) -> Timestamp {
+        Timestamp(1_000 * self.time.saturating_add_signed(self.offset))
+    }
+
+    fn boots(mut self, time: u64) -> Self {
+        (self.booted, self.time) = (time, time);
+        self.history.start(self.address, self.wall());
+        self
+    }
+
+    fn runs_until(mut self, time: u64) -> Self {
+        self.time = time;
+        self.history.0.last_mut().unwrap().end_time = self.wall();
+        self
+    }
+
+    /// Stands still until a time, of which its monotonic clock sees `elapsed` seconds.
+    fn resumes(mut self, time: u64, elapsed: u64) -> Self {
+        self.booted += time - self.time - elapsed;
+        self.time = time;
+        self.history.advance(self.wall(), 1_000 * elapsed);
+        self
+    }
+
+    fn off_by(self, offset: i64) -> Self {
+        Self { offset, ..self }
+    }
+
+    /// A time service sets the clock right.
+    fn corrected(self) -> Self {
+        let time = self.time;
+        self.off_by(0).resumes(time, 0)
+    }
+
+    fn writes(mut self, count: u64) -> Self {
+        self.history.add_writes(count);
+        self
+    }
+}
+
+fn old() -> Machine {
+    let history = RunHistory::default();
+    let machine = Machine { history, address: "old", offset: 0, booted: 0, time: 0 };
+    machine.boots(COPIED - 30 * DAY).writes(10).runs_until(COPIED)
+}
+
+fn new() -> Machine {
+    Machine { address: "new", ..old() }
+}
+
+/// The address of the machine that goes on if both run until they meet at a time.
+#[track_caller]
+fn winner(old: Machine, new: Machine, time: u64) -> &'static str {
+    let (old, new) = (old.runs_until(time), new.runs_until(time));
+    let (_, report) = new.history.move_from("old");
+    if old.history.stays(&report, 1_000 * (time - old.booted)).unwrap() { "old" } else { "new" }
+}
+
+#[test]
+fn a_copy_that_started_beside_its_running_original_loses_whatever_it_has_written() {
+    for offset in [-3_600, 0, 3_600] {
+        let copy = || new().off_by(offset).boots(COPIED + 50).writes(1_000);
+        assert_eq!(winner(old(), copy(), COPIED + DAY), "old");
+        let rebooted = old().runs_until(COPIED + 100).boots(COPIED + 400);
+        assert_eq!(winner(rebooted, copy(), COPIED + DAY), "old");
+        let corrected = copy().runs_until(COPIED + 4_000).corrected();
+        assert_eq!(winner(old(), corrected, COPIED + DAY), "old");
+        let restarted = copy().runs_until(COPIED + 60).boots(COPIED + 9_000);
+        assert_eq!(winner(old(), restarted, COPIED + DAY), "old");
+    }
+}
+
+#[test]
+fn a_paused_machine_stays_only_if_the_moved_one_has_no_writes() {
+    let resumed = COPIED + 600;
+    let paused = [
+        old().resumes(resumed, 600),
+        // Its monotonic clock stood still, and then its wall clock too.
+        old().resumes(resumed, 0),
+        old().off_by(-600).resumes(resumed, 0),
+    ];
+    for old in paused {
+        let moved = || new().boots(COPIED + 60);
+        assert_eq!(winner(old.clone(), moved().writes(1), resumed + 1), "new");
+        assert_eq!(winner(old.clone().writes(3), moved().writes(100), resumed + 1), "new");
+        assert_eq!(winner(old, moved(), resumed + 1), "old");
+    }
+}
+
+#[test]
+fn an_old_machine_loses_after_a_move_whatever_the_clocks_say() {
+    for (old_offset, new_offset) in [(0, 0), (-500, 0), (-9_000, 0), (0, -3_600), (0, 3_600)] {
+        for writes in [0, 100] {
+            let moved = || new().off_by(new_offset).boots(COPIED + 5).writes(writes);
+            let late = || old().off_by(old_offset).boots(COPIED + 500);
+            assert_eq!(winner(late(), moved(), COPIED + 501), "new");
+            assert_eq!(winner(late(), moved(), COPIED + DAY), "new");
+            // The old machine's clock is set right while the moved one reboots.
+            let corrected = late().runs_until(COPIED + 530).corrected();
+            let rebooted = moved().runs_until(COPIED + 490).boots(COPIED + 600);
+            assert_eq!(winner(corrected, rebooted, COPIED + 601), "new");
+        }
+    }
+}
+
+#[test]
+fn writes_from_before_the_move_do_not_count_even_if_the_copy_lacks_them() {
+    let crashed = old().writes(1_000).runs_until(COPIED + DAY).boots(COPIED + 3 * DAY);
+    let restored = new().boots(COPIED + 2 * DAY).writes(1);
+    assert_eq!(winner(crashed, restored, COPIED + 3 * DAY + 1), "new");
+}
+
+#[test]
+fn an_old_machine_that_serves_again_stays_with_as_many_writes_or_after_a_longer_time() {
+    // How long the moved machine ran and what it wrote, the same of the old one afterwards, and the winner.
+    for (moved_s, moved_writes, old_s, old_writes, expected) in [
+        (5, 0, 5, 1, "old"),
+        (5, 100, 5, 100, "old"),
+        (5, 0, DAY, 0, "new"),
+        (5, 100, 59, 1, "new"),
+        (5, 100, 60, 1, "old"),
+        (DAY, 100, 599, 1, "new"),
+        (DAY, 100, 600, 1, "old"),
+    ] {
+        let back = COPIED + 10 + moved_s;
+        let moved = new().boots(COPIED + 5).writes(moved_writes).runs_until(back - 5);
+        let served = old().boots(back).writes(old_writes);
+        assert_eq!(winner(served, moved.boots(back + old_s), back + old_s), expected, "{old_s} s");
+    }
+    // The moved machine serves all the time, and cannot reach the old one.
+    let (stray, moved) = (old().boots(COPIED + 10).writes(1), new().boots(COPIED + 5).writes(100));
+    assert_eq!(winner(stray, moved, COPIED + DAY), "new");
+}
+
+#[test]
+fn a_move_before_the_first_recorded_run_is_not_judged() {
+    let report = MoveReport { age_ms: 1_000 * 31 * DAY, ..MoveReport::default() };
+    assert_eq!(old().history.stays(&report, 0), None);
+}
+
+#[test]
+fn any_number_of_restarts_keeps_a_move_its_writes_and_the_longest_pauses() {
+    let mut moved = new().boots(COPIED + 20).runs_until(COPIED + 30);
+    for time in 100..1_000 {
+        moved = moved.boots(COPIED + time).writes(1);
+    }
+    let (move_time, report) = moved.history.move_from("old");
+    assert_eq!((moved.history.0.len(), move_time.0), (RUNS_MAX, 1_000 * (COPIED + 20)));
+    assert_eq!((report.writes, moved.history.0[1].end_time.0), (900, 1_000 * (COPIED + 30)));
+    for address in ["a", "b"].repeat(RUNS_MAX) {
+        moved.history.start(address, Timestamp(0));
+    }
+    assert_eq!(moved.history.0.len(), RUNS_MAX);
+}
+
+#[test]
+fn the_first_write_and_each_doubling_ask_for_a_note() {
+    let mut history = new().boots(COPIED + 1).history;
+    let asked = [0, 1, 1, 1, 1, 3, 100].map(|count| history.add_writes(count));
+    assert_eq!(asked, [false, true, true, false, true, false, true]);
+}
