@@ -110,6 +110,8 @@ pub(crate) struct Fitness {
 #[derive(Default)]
 struct State {
     disk: DiskState,
+    /// Whether the disk was full, and has not been normal since.
+    was_full: bool,
     /// As [`Fitness::spare_bytes`] says.
     spare_bytes: u64,
     /// Monotonic time of the last moment of a stall.
@@ -156,7 +158,20 @@ impl Fitness {
     pub(crate) fn set_disk(&self, disk: DiskState, spare_bytes: u64) {
         let mut state = self.state.lock();
         state.disk = disk;
+        state.was_full = disk == DiskState::Full || state.was_full && disk != DiskState::Normal;
         state.spare_bytes = spare_bytes;
+    }
+
+    /// How full the disk counts for what leaders send. A full one stays so until it is normal: the backlog
+    /// would spend a released ballast at once, before it reaches any delete.
+    pub(crate) fn disk_for_entries(&self) -> DiskState {
+        let state = self.state.lock();
+        if state.was_full { DiskState::Full } else { state.disk }
+    }
+
+    /// Whether the node has [`Trouble::DiskFull`].
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.report().troubles.contains(&Trouble::DiskFull)
     }
 
     /// Bytes that this node may write before its disk is full.
@@ -237,7 +252,7 @@ impl Fitness {
     pub(crate) fn vitals(&self) -> Vitals {
         let report = self.report();
         let is_fit = self.may_lead(&report);
-        Vitals { wall: self.clock.wall(), disk: report.disk.number(), is_fit }
+        Vitals { wall: self.clock.wall(), disk: self.disk_for_entries().number(), is_fit }
     }
 
     /// Notes another node's answer to a question that was asked at the monotonic time `asked`.
@@ -273,7 +288,7 @@ impl Fitness {
         state.is_clock_off = offset.is_some_and(|offset| bound < offset.unsigned_abs());
         let is_stalled = state.stalled_at.is_some_and(|at| now.saturating_sub(at) < STALL_REST);
         // The disk's state stays as measured: a full one would build no snapshot to shorten the log.
-        let is_full = state.disk == DiskState::Full || self.log.lacks_space();
+        let is_full = state.was_full || self.log.lacks_space();
         let troubles = [
             (Trouble::DiskAlmostFull, state.disk == DiskState::AlmostFull && !is_full),
             (Trouble::DiskFull, is_full),
@@ -528,5 +543,17 @@ mod tests {
         assert_eq!(fitness.report().troubles, [Trouble::DiskAlmostFull]);
         fitness.set_disk(DiskState::Full, 0);
         assert_eq!(fitness.vitals().disk, DiskState::Full.number());
+    }
+
+    #[test]
+    fn a_disk_that_was_full_counts_as_full_until_it_is_normal() {
+        use DiskState::{AlmostFull, Full, Normal};
+        let (fitness, _) = fitness();
+        let course = [(Full, Full), (AlmostFull, Full), (Normal, Normal), (AlmostFull, AlmostFull)];
+        for (measured, counted) in course {
+            fitness.set_disk(measured, 0);
+            assert_eq!((fitness.report().disk, fitness.disk_for_entries()), (measured, counted));
+            assert_eq!(fitness.is_disk_full(), counted == Full);
+        }
     }
 }

@@ -11,6 +11,7 @@ mod fencing;
 pub(crate) mod failover;
 pub(crate) mod finalize;
 mod force;
+pub(crate) mod full_disk;
 pub(crate) mod identity_check;
 pub(crate) mod initial_snapshot;
 pub(crate) mod join;

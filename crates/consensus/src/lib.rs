@@ -56,6 +56,7 @@ pub use health::{FitnessReport, Trouble};
 pub use host::catalog_recovery::node_of_catalog_replica;
 pub use host::failover::{Inspection, TakeoverError};
 pub use host::finalize::{FinalizeError, Finalized, Protocol};
+pub use host::full_disk::FullDisk;
 pub use host::identity_check::runs_at;
 pub use host::join::{JoinError, Joined, join, join_with_failovers, probe_member, probe_members};
 pub use host::liveness::NodeLiveness;

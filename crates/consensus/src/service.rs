@@ -478,7 +478,8 @@ impl PeerService for PeerEndpoint {
             .ok_or_else(|| Status::not_found("no replica of this group lives here"))?;
         // The catalog is small, and a full node needs it like any other.
         let is_catalog = replica.shard_id() == ShardId::CATALOG;
-        if !is_catalog && self.host.fitness().report().disk == DiskState::Full {
+        let is_full = self.host.fitness().report().disk == DiskState::Full;
+        if !is_catalog && is_full || !replica.takes_entries() {
             return Err(Status::resource_exhausted("the disk of this node is full"));
         }
         replica.may_follow().map_err(Status::failed_precondition)?;

@@ -7,6 +7,7 @@
 //! Not here: deciding what an entry changes (`model`), snapshot files (`crate::snapshot`).
 
 pub(crate) mod digest;
+pub(crate) mod dropped_maps;
 pub(crate) mod kept_maps;
 pub(crate) mod maps;
 pub(crate) mod pending_merges;

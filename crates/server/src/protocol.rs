@@ -198,6 +198,13 @@ pub enum NodeReply {
     IssuerKeys(Option<String>),
     /// As `ExtendedStatus`, if the node has findings. Each is a serialized `Finding`.
     StatusWithFindings(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>, Vec<Vec<u8>>),
+    /// As `StatusWithFindings`, with the bytes that the removal of each replica would free. Needs format 9.
+    StatusOfFullDisk(
+        Box<ReportDifference>,
+        Vec<(ShardId, ReportExtension)>,
+        Vec<Vec<u8>>,
+        Vec<(ShardId, u64)>,
+    ),
 }
 
 /// Where a replica's log ends.

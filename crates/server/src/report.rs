@@ -148,11 +148,15 @@ pub struct ReportExtension {
     pub map_bytes: Option<u64>,
     /// Whether a chunk of a snapshot has arrived within `placement.operator_ms_max`.
     pub has_recent_chunk: bool,
+    /// On a full disk, from format 9 on: the bytes that the replica's removal would free now. Sent beside
+    /// the other fields.
+    #[serde(skip)]
+    pub freeable_bytes: Option<u64>,
 }
 
 impl Default for ReportExtension {
     fn default() -> Self {
-        Self { map_bytes: Some(0), has_recent_chunk: false }
+        Self { map_bytes: Some(0), has_recent_chunk: false, freeable_bytes: None }
     }
 }
 
@@ -231,6 +235,22 @@ impl ReportDifference {
         for (shard, extension) in extensions {
             if let Some(replica) = self.report.replicas.get_mut(shard) {
                 Arc::make_mut(replica).extension = *extension;
+            }
+        }
+        self
+    }
+
+    /// The replicas' [`ReportExtension::freeable_bytes`], where they are set.
+    pub(crate) fn freeable_bytes(&self) -> Vec<(ShardId, u64)> {
+        let all = self.report.replicas.iter();
+        all.filter_map(|(shard, it)| Some((*shard, it.extension.freeable_bytes?))).collect()
+    }
+
+    /// Puts those back, after the extensions.
+    pub(crate) fn with_freeable_bytes(mut self, freeable: &[(ShardId, u64)]) -> Self {
+        for (shard, bytes) in freeable {
+            if let Some(replica) = self.report.replicas.get_mut(shard) {
+                Arc::make_mut(replica).extension.freeable_bytes = Some(*bytes);
             }
         }
         self

@@ -220,6 +220,9 @@ impl Scheduler {
         if catalog.scheduler.is_paused {
             return;
         }
+        for (node, descriptor) in self.full_disks.removals_to_repeat(poll, &view, now) {
+            self.core.host.tell_removed(node, descriptor);
+        }
         self.full_disks.mark_lost(poll, &mut view, &config, now);
         for shard_id in anchorhold_placement::preempted(&view, &config, now) {
             let Some(record) = catalog.operators.get(&shard_id) else { continue };

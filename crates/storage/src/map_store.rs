@@ -111,7 +111,7 @@ pub struct FileUse {
     pub has_unopened_replica: bool,
     /// Its row has left this node without a delete, so its shard may still need it.
     pub is_kept: bool,
-    /// A checkpoint has followed the scan of the state, so no crash brings a deleted row back.
+    /// No crash brings back a deleted row that names it.
     pub is_checkpointed: bool,
 }
 

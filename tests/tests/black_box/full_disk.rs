@@ -1,6 +1,8 @@
 //! Disks run full under real processes: nothing acknowledged is lost, deletes work, and service is
 //! back by itself once there is room.
 
+mod follower;
+
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::pin::pin;

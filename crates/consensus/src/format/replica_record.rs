@@ -60,6 +60,25 @@ impl Card {
         snapshots.set_card(group, &wire::encode_stored(&self)).map_err(no_space_or_damaged)
     }
 
+    /// Stores that the replica is gone. On a full disk it overwrites the record in place. If a crash damages
+    /// it then, the replica opens once more, with all its data, and is removed again.
+    ///
+    /// # Errors
+    /// As [`Self::write`].
+    pub(crate) fn write_gone(
+        self,
+        snapshots: &SnapshotStore,
+        group: GroupId,
+    ) -> Result<(), StateError> {
+        let gone = Self { is_gone: true, ..self };
+        match gone.write(snapshots, group) {
+            Err(StateError::NoSpace) => snapshots
+                .overwrite_card(group, &wire::encode_stored(&gone))
+                .map_err(no_space_or_damaged),
+            written => written,
+        }
+    }
+
     /// Whether a replica with this id may be made here.
     pub(crate) fn allows(self, replica_id: ReplicaId) -> bool {
         self.replica_id < replica_id.0 || (self.replica_id == replica_id.0 && !self.is_gone)
@@ -125,6 +144,20 @@ mod tests {
         assert!(here.allows(ReplicaId(5)) && here.allows(ReplicaId(6)));
         assert!(!here.allows(ReplicaId(4)));
         assert!(!gone.allows(ReplicaId(5)) && gone.allows(ReplicaId(6)));
+    }
+
+    #[test]
+    fn a_replica_is_durably_marked_as_gone_on_a_full_disk() {
+        let disk = MemoryFs::new();
+        let open = |disk| SnapshotStore::open(Arc::new(disk), Path::new("/s")).unwrap();
+        let (snapshots, here) = (open(disk.clone()), card(ReplicaId(3), 1));
+        here.write(&snapshots, GROUP).unwrap();
+        disk.set_space(Some(0));
+        here.write_gone(&snapshots, GROUP).unwrap();
+        let found = Card::read(&open(disk.after_crash(0)), GROUP).unwrap();
+        assert_eq!(found, Some(Card { is_gone: true, ..here }));
+        let without_record = here.write_gone(&snapshots, GroupId { shard: 8, ..GROUP });
+        assert!(matches!(without_record, Err(StateError::NoSpace)));
     }
 
     #[test]

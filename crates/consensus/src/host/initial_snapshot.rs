@@ -243,7 +243,7 @@ pub(crate) async fn build(replica: &Replica) -> Result<(), String> {
     builds.wait_for(|builds| *builds == 0).await.map(drop).map_err(|error| error.to_string())
 }
 
-fn version_of(file: &SnapshotFile) -> Option<u32> {
+pub(crate) fn version_of(file: &SnapshotFile) -> Option<u32> {
     let content: SnapshotContent =
         wire::decode_stored("a snapshot's header", &file.header.meta).ok()?;
     content.shard.map(|shard| shard.descriptor.epoch.version)

@@ -22,6 +22,7 @@ use anchorhold_storage::{Batch, DiskState, GroupId, LogStore, LogWrite, StateErr
 use futures::future::join_all;
 
 use super::Host;
+use super::full_disk::FullDisk;
 use crate::config::Identity;
 use crate::format::damaged;
 use crate::format::header::{Header, membership_of};
@@ -518,10 +519,9 @@ impl Host {
             self.inner.clearing.lock().insert(shard, range);
             replicas.remove(&shard);
         }
-        let card = Card { is_gone: true, ..self.card_of(replica) };
-        let seams = &self.parts().seams;
-        if let Err(error) = seams.offload.blocking(|| card.write(&seams.snapshots, group)) {
-            // On a full disk it stays until there is room.
+        let (card, seams) = (self.card_of(replica), &self.parts().seams);
+        if let Err(error) = seams.offload.blocking(|| card.write_gone(&seams.snapshots, group)) {
+            // Without a card to overwrite, it stays on a full disk until there is room.
             let _opening = self.inner.opening.lock().await;
             self.inner.registry.replicas.write().insert(shard, Arc::clone(replica));
             self.inner.clearing.lock().remove(&shard);
@@ -565,7 +565,8 @@ impl Host {
         kept.await.map_err(damaged)?
     }
 
-    /// Removes what is left of a replica. Its file goes last: until then a restart does this again.
+    /// Removes what is left of a replica. Its file goes last: until then a restart does this again. For a
+    /// full disk, see `full_disk`.
     pub(super) async fn erase(
         &self,
         group: GroupId,
@@ -576,8 +577,12 @@ impl Host {
         // Of a newborn the rows register it. Of one whose card says that it is gone nothing is needed,
         // and on a full disk the log has the room that the rest needs.
         let is_newborn = seams.snapshots.latest(group).map_err(damaged)?.is_none();
-        if is_newborn || self.known_card(group).is_some_and(|card| card.is_gone) {
+        let is_gone = self.known_card(group).is_some_and(|card| card.is_gone);
+        if is_newborn || is_gone {
             write::write(&seams.log, LogWrite::Drop { group }).await?;
+        }
+        if is_gone {
+            FullDisk(self).release_files(group, range)?;
         }
         self.clear_rows(ShardId(group.shard), range, turn).await?;
         if seams.log.group(group).is_some() {
@@ -602,9 +607,9 @@ impl Host {
         let mut clear = move || {
             let mut rows = 0;
             if !range.is_empty() {
-                maps.keep_files(shard, range, KeyRange::EMPTY)?;
                 state.commit(Batch { rows: vec![(keys::installing(shard), Some(vec![1]))] })?;
                 state.checkpoint()?;
+                maps.keep_files(shard, range, KeyRange::EMPTY)?;
                 let (start, end) = keys::records(range);
                 // Nobody waits for this, so it does not make others wait.
                 rows = clear_range(&*state, &start[..]..&end[..], &mut || {
@@ -617,6 +622,7 @@ impl Host {
             let marks = own.into_iter().map(|key| (key, None)).collect();
             state.commit(Batch { rows: marks })?;
             state.checkpoint()?;
+            maps.dropped.note_cleared(shard);
             Ok(rows)
         };
         let work = Box::new(move || drop(done.send(clear())));

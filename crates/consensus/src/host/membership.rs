@@ -134,6 +134,18 @@ impl Host {
         Base::of(self, shard, expected)?.make(change).await
     }
 
+    /// Tells a node the members of a shard, in the background. It removes its replica if they prove that it
+    /// is gone.
+    pub fn tell_removed(&self, node: NodeId, descriptor: &ShardDescriptor) {
+        let call = MemberCall::Removed { descriptor: Box::new(descriptor.clone()) };
+        let host = self.clone();
+        tokio::spawn(async move {
+            if let Err(reason) = host.tell_member(node, &call).await {
+                tracing::debug!(%node, reason, "a removed replica was not told");
+            }
+        });
+    }
+
     pub(crate) async fn tell_member(&self, node: NodeId, call: &MemberCall) -> Result<(), String> {
         let answer = self.peers().ask(node, call, MEMBER_CALL_TIMEOUT).await;
         let answer = answer.map_err(|error| error.to_string())?;
@@ -275,14 +287,7 @@ impl<'a> Base<'a> {
         }
         self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await?;
         // If it does not hear of it now, its copy of the catalog will tell it.
-        let call =
-            MemberCall::Removed { descriptor: Box::new(self.replica.state().descriptor.clone()) };
-        let host = self.host.clone();
-        tokio::spawn(async move {
-            if let Err(reason) = host.tell_member(node, &call).await {
-                tracing::debug!(%node, reason, "a removed replica was not told");
-            }
-        });
+        self.host.tell_removed(node, &self.replica.state().descriptor);
         Ok(())
     }
 

@@ -8,6 +8,7 @@ use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{KeyRange, ReplicaId, ShardDescriptor, ShardId};
 use anchorhold_storage::{Batch, GroupId, StateError};
 
+use super::full_disk::FullDisk;
 use super::lifecycle::{known_range, own_replica_id};
 use super::rebuild_progress::Rebuild;
 use super::{BrokenReplica, Host};
@@ -212,7 +213,7 @@ impl Host {
         let parts = self.parts();
         let _opening = self.inner.opening.lock().await;
         let mut found = Vec::new();
-        for group in parts.seams.snapshots.groups() {
+        for group in [FullDisk(self).resume_removals()?, parts.seams.snapshots.groups()].concat() {
             if group == CATALOG_GROUP {
                 continue;
             }

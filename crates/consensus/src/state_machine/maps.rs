@@ -25,6 +25,7 @@ use crate::format::map_row::{self, Reference};
 use crate::format::{damaged, keys};
 #[cfg(debug_assertions)]
 use crate::hooks::{Hooks, Mutant};
+use crate::state_machine::dropped_maps::DroppedMaps;
 use crate::state_machine::kept_maps::KeptMaps;
 
 /// See the module.
@@ -44,6 +45,8 @@ pub(crate) struct Maps {
     pub(crate) was_held: AtomicBool,
     pub(crate) incoming: Mutex<BTreeMap<GroupId, IncomingMaps>>,
     pub(crate) kept: KeptMaps,
+    pub(crate) dropped: DroppedMaps,
+    pub(crate) exclusive: Mutex<Option<ExclusiveMaps>>,
     /// Held by a collection. What the snapshot files name, so that each is read once.
     pub(crate) collection: tokio::sync::Mutex<BTreeMap<SnapshotDigest, Vec<MapRef>>>,
     #[cfg(debug_assertions)]
@@ -57,6 +60,14 @@ pub(crate) struct IncomingMaps {
     /// The bytes of those that were fetched, also by earlier transfers.
     pub(crate) fetched_bytes: u64,
     pub(crate) _pins: MapPins,
+}
+
+/// What the last collection found on a full disk, if it could free nothing itself.
+pub(crate) struct ExclusiveMaps {
+    /// [`DroppedMaps::removals`] when it began.
+    pub(crate) removals: u64,
+    /// For each replica, the bytes of the files that only it keeps.
+    pub(crate) bytes: BTreeMap<ShardId, u64>,
 }
 
 /// A map that a row names, and whose file is damaged or missing.
@@ -103,6 +114,8 @@ impl Maps {
         let store = snapshots.open_map_store().map_err(StateError::Io)?;
         Ok(Self {
             kept: KeptMaps::new(store.files()),
+            dropped: DroppedMaps::default(),
+            exclusive: Mutex::default(),
             store,
             inner,
             is_enabled,
@@ -152,6 +165,9 @@ impl Maps {
 
     /// Has a file repaired. Returns whether its damage was unknown.
     pub(crate) fn note_damage(&self, anchor: AnchorId, file: MapRef) -> bool {
+        if self.dropped.removed_ranges().iter().any(|range| range.contains_id(anchor)) {
+            return false;
+        }
         let mut damaged = self.damaged.lock();
         let is_new = !damaged.contains_key(&file.hash);
         if is_new {
@@ -206,6 +222,21 @@ impl Maps {
         Ok(())
     }
 
+    /// The references that a batch would delete or replace.
+    fn replaced_by(&self, batch: &Batch) -> Result<Vec<(AnchorId, MapRef)>, StateError> {
+        let mut replaced = Vec::new();
+        if self.store.is_empty() {
+            return Ok(replaced);
+        }
+        for (key, _) in &batch.rows {
+            let Some(anchor) = map_row::anchor_of(key) else { continue };
+            self.inner.peek(key, &mut |value| {
+                replaced.extend(Reference::parse(value).map(|it| (anchor, it.file)));
+            })?;
+        }
+        Ok(replaced)
+    }
+
     /// Moves an anchor's inline map to the store, unless the row changes meanwhile.
     pub(crate) fn convert(&self, anchor: AnchorId) -> Result<(), StateError> {
         let Some(value) = self.row(anchor)? else { return Ok(()) };
@@ -245,8 +276,15 @@ impl StateLayer for Maps {
             }
         }
         let _shared = self.rows.read();
+        let replaced = self.replaced_by(&batch)?;
+        replaced.iter().for_each(|(_, file)| pins.add(file.hash));
         self.inner.commit(batch)?;
+        self.dropped.note_deleted(replaced);
         self.has_changed.store(true, Ordering::SeqCst);
         Ok(())
+    }
+
+    fn checkpoint_through(&self) -> Result<(), StateError> {
+        self.dropped.checkpoint(|| self.inner.checkpoint())
     }
 }

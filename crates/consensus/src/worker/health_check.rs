@@ -85,7 +85,8 @@ pub(crate) async fn act(registry: Arc<Registry>) {
         let fitness = registry.fitness();
         fitness.set_withdrawn(is_withdrawn(&registry));
         let report = fitness.report();
-        let own = NodeFitness { disk: report.disk, is_fit: fitness.may_lead(&report) };
+        let own =
+            NodeFitness { disk: fitness.disk_for_entries(), is_fit: fitness.may_lead(&report) };
         fitness.set_healthy(own.is_fit);
         if report.troubles != troubles {
             say(&troubles, &report.troubles);

@@ -3,7 +3,9 @@
 //! A collection scans the state and the snapshot files for references, and removes the files that
 //! `map_store::fate` lets go. It keeps no counts, so a crash or a lost state leaves nothing to repair.
 //! It also finds missing files, moves inline maps to the store, and replaces snapshots that keep much
-//! garbage alive.
+//! garbage alive. On a full disk it needs no write, and counts what the removal of each replica would free.
+
+mod exclusive;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -19,10 +21,11 @@ use crate::format::keys::CATALOG_GROUP;
 use crate::format::map_row::{self, INLINE_BYTES_MAX, MapRows};
 #[cfg(debug_assertions)]
 use crate::hooks::Mutant;
+use crate::host::full_disk::FullDisk;
 use crate::host::{Host, initial_snapshot};
 use crate::replica::Replica;
 use crate::seams::BoxFuture;
-use crate::state_machine::maps::named_by;
+use crate::state_machine::maps::{ExclusiveMaps, named_by};
 use crate::worker::log_compaction::is_catching_up;
 use crate::worker::map_retention::MapRetention;
 
@@ -91,11 +94,16 @@ pub(crate) async fn run(host: Host) {
         let is_urgent =
             maps.kept.take_released() | maps.has_lost_files.swap(false, Ordering::SeqCst);
         last.pause = last.pause.saturating_sub(interval(&host));
+        let is_full = FullDisk(&host).applies();
+        if !is_full {
+            (*maps.exclusive.lock(), last.was_full) = (None, false);
+        }
         let may_wait = last.inline.is_empty() && host.fitness_report().disk == DiskState::Normal;
         if !maps.is_enabled() || !is_urgent && may_wait && !last.pause.is_zero() {
             continue;
         }
         let is_due = maps.has_changed.swap(false, Ordering::SeqCst)
+            || is_full && (last.pause.is_zero() || !last.was_full)
             || is_urgent
             || maps.was_held.load(Ordering::SeqCst) && !MapRetention(&host).has_unopened_replica()
             || is_failing
@@ -128,6 +136,8 @@ struct Collected {
     /// Anchors with a large inline map.
     inline: Vec<AnchorId>,
     pause: Duration,
+    /// Whether the disk was full when it began.
+    was_full: bool,
 }
 
 /// Runs one collection. A snapshot that names one of the `purged` files is replaced whatever it costs.
@@ -140,20 +150,21 @@ async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, S
     let (files, begun) = (maps.store.begin_collection(), seams.clock.monotonic());
     let has_unopened_replica = MapRetention(host).has_unopened_replica();
     maps.was_held.store(has_unopened_replica, Ordering::SeqCst);
-    let StateMaps { live, inline } = seams.offload.blocking(|| StateMaps::scan(host))?;
+    let (was_full, removals) = (FullDisk(host).applies(), maps.dropped.removals());
+    let StateMaps { rows, live, inline } = seams.offload.blocking(|| StateMaps::scan(host))?;
     let pause = (seams.clock.monotonic().saturating_sub(begun) * PAUSE_FACTOR).min(PAUSE_MAX);
     replace_inline_snapshots(host).await;
-    if files.iter().all(|hash| live.contains_key(hash)) {
+    if !was_full && files.iter().all(|hash| live.contains_key(hash)) {
         named.clear();
         maps.kept.set_bytes(0);
-        return Ok(Collected { retained: BTreeSet::new(), inline, pause });
+        return Ok(Collected { retained: BTreeSet::new(), inline, pause, was_full });
     }
     let (snapshots, is_complete) = read_snapshots(host, &mut named).await;
     let garbage = |file: &SnapshotFile| {
         let references = named.get(&file.digest).into_iter().flatten();
         references.filter(|it| !live.contains_key(&it.hash)).copied().collect::<Vec<MapRef>>()
     };
-    let retained = seams.offload.blocking(|| {
+    let (retained, mut is_freeing) = seams.offload.blocking(|| {
         let in_snapshots: BTreeSet<_> =
             snapshots.iter().flat_map(garbage).map(|it| it.hash).collect();
         let found = |hash: &MapHash| FileUse {
@@ -172,19 +183,45 @@ async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, S
         let freed = file.bytes + garbage.iter().map(|it| u64::from(it.bytes)).sum::<u64>();
         let is_purged = garbage.iter().any(|it| purged.contains(&it.hash));
         if is_purged || !garbage.is_empty() && 2 * replica.row_bytes() < freed {
-            replace_snapshot(host, &replica, is_purged).await;
+            is_freeing |= replace_snapshot(host, &replica, is_purged).await;
         }
     }
-    Ok(Collected { retained, inline, pause })
+    if was_full {
+        is_freeing |= finish_splits(host).await;
+        maps.has_changed.fetch_or(is_freeing, Ordering::SeqCst);
+        let is_settled = !is_freeing && is_complete && !has_unopened_replica;
+        let bytes = is_settled.then(|| exclusive::count(host, &rows, &snapshots, &named));
+        *maps.exclusive.lock() = bytes.map(|bytes| ExclusiveMaps { removals, bytes });
+    }
+    Ok(Collected { retained, inline, pause, was_full })
+}
+
+/// Builds the snapshots that splits wait for, which nothing else does on a full disk. Until then a parent's
+/// snapshot keeps its children's maps, and it cannot be removed. Returns whether one was built.
+async fn finish_splits(host: &Host) -> bool {
+    let mut has_built = false;
+    for replica in host.replicas() {
+        let (shard, version) = (replica.shard_id(), replica.state().descriptor.epoch.version);
+        let filed =
+            latest_snapshot(host, &replica).and_then(|it| initial_snapshot::version_of(&it));
+        let is_due = host.births().of(shard).is_some() || filed.is_some_and(|it| it < version);
+        if is_due && !host.births().is_parent(shard) {
+            has_built |= replace_snapshot(host, &replica, true).await;
+        }
+    }
+    has_built
+}
+
+fn latest_snapshot(host: &Host, replica: &Replica) -> Option<SnapshotFile> {
+    let seams = &host.parts().seams;
+    seams.offload.blocking(|| seams.snapshots.latest(replica.group())).ok()?
 }
 
 /// Replaces the snapshots from before a conversion. Their size tells, so none is read.
 async fn replace_inline_snapshots(host: &Host) {
-    let seams = &host.parts().seams;
     for replica in host.replicas() {
         if replica.shared().map_file_bytes.load(Ordering::Relaxed) != 0
-            && let Ok(Some(file)) =
-                seams.offload.blocking(|| seams.snapshots.latest(replica.group()))
+            && let Some(file) = latest_snapshot(host, &replica)
             && 2 * replica.row_bytes() + (INLINE_BYTES_MAX as u64) < file.bytes
         {
             replace_snapshot(host, &replica, false).await;
@@ -192,8 +229,11 @@ async fn replace_inline_snapshots(host: &Host) {
     }
 }
 
-/// Builds a snapshot if the replica may. The next collection sees the result, and tries again.
-async fn replace_snapshot(host: &Host, replica: &Replica, is_urgent: bool) {
+/// Builds a snapshot if the replica may, and returns whether it has a new one. The next collection sees the
+/// result, and tries again.
+async fn replace_snapshot(host: &Host, replica: &Replica, is_urgent: bool) -> bool {
+    let digest = || latest_snapshot(host, replica).map(|file| file.digest);
+    let before = digest();
     let may_build = if host.fitness_report().disk == DiskState::Normal {
         is_urgent || !is_catching_up(host, replica, u64::MAX)
     } else {
@@ -204,21 +244,28 @@ async fn replace_snapshot(host: &Host, replica: &Replica, is_urgent: bool) {
         drop(initial_snapshot::build(replica).await);
     }
     host.parts().maps.has_changed.store(true, Ordering::SeqCst);
+    digest() != before
 }
 
-/// Removes the files that may go, and returns the retained ones. Blocks.
-fn sweep(host: &Host, files: Vec<(MapHash, FileUse)>) -> Result<BTreeSet<MapHash>, StateError> {
+/// Removes the files that may go. Returns the retained ones, and whether any file was removed or is only
+/// kept. Blocks.
+fn sweep(
+    host: &Host,
+    files: Vec<(MapHash, FileUse)>,
+) -> Result<(BTreeSet<MapHash>, bool), StateError> {
     let maps = &host.parts().maps;
-    let is_checkpointed = match maps.checkpoint() {
-        Err(StateError::NoSpace) => false,
-        result => result.map(|()| true)?,
-    };
-    maps.has_changed.fetch_or(!is_checkpointed, Ordering::SeqCst);
+    match maps.checkpoint() {
+        Err(StateError::NoSpace) => maps.has_changed.store(true, Ordering::SeqCst),
+        result => result?,
+    }
+    let uncheckpointed = maps.dropped.uncheckpointed();
+    let uncheckpointed = BTreeSet::from_iter(uncheckpointed.iter().map(|(_, file)| file.hash));
     let (mut retained, mut kept_bytes, mut has_removed) = (BTreeSet::new(), 0, false);
     for (hash, found) in files {
         let in_snapshot = found.in_snapshot;
         #[cfg(debug_assertions)]
         let in_snapshot = in_snapshot && !maps.hooks.has(Mutant::MapRemovedEarly);
+        let is_checkpointed = !uncheckpointed.contains(&hash);
         let found = FileUse { in_snapshot, is_checkpointed, ..found };
         match maps.store.collect(hash, found).map_err(StateError::Io)? {
             Fate::Live => {}
@@ -234,11 +281,13 @@ fn sweep(host: &Host, files: Vec<(MapHash, FileUse)>) -> Result<BTreeSet<MapHash
     if has_removed {
         maps.store.sync().map_err(StateError::Io)?;
     }
-    Ok(retained)
+    Ok((retained, has_removed || 0 < kept_bytes))
 }
 
 /// The large maps of the state.
 struct StateMaps {
+    /// In key order, without those of removed replicas.
+    rows: Vec<(AnchorId, MapRef)>,
     /// Each file that a row names, with one of its anchors.
     live: BTreeMap<MapHash, AnchorId>,
     inline: Vec<AnchorId>,
@@ -248,7 +297,12 @@ impl StateMaps {
     /// Also updates the damaged files, and each replica's bytes in the store. Blocks.
     fn scan(host: &Host) -> Result<Self, StateError> {
         let maps = &host.parts().maps;
-        let MapRows { references: rows, inline } = map_row::scan(&**maps, KeyRange::FULL)?;
+        // If these keys get a new owner meanwhile, its commits pin its files.
+        let removed = maps.dropped.removed_ranges();
+        let is_in_use = |id: &AnchorId| !removed.iter().any(|range| range.contains_id(*id));
+        let MapRows { references: mut rows, mut inline } = map_row::scan(&**maps, KeyRange::FULL)?;
+        rows.retain(|(id, _)| is_in_use(id));
+        inline.retain(is_in_use);
         for replica in host.replicas() {
             let range = replica.state().descriptor.range;
             let own = rows[rows.partition_point(|(id, _)| id.key() < range.start)..].iter();
@@ -262,7 +316,7 @@ impl StateMaps {
         for (anchor, file) in rows.iter().filter(|(_, file)| !maps.store.contains(file.hash)) {
             maps.note_damage(*anchor, *file);
         }
-        Ok(Self { live, inline })
+        Ok(Self { rows, live, inline })
     }
 }
 

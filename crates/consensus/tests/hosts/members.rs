@@ -244,7 +244,7 @@ async fn a_removal_that_nobody_waits_for_any_more_goes_on_to_its_end() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_replica_on_a_full_disk_goes_as_soon_as_there_is_room() {
+async fn a_removed_replica_goes_although_its_disk_is_full() {
     let (mut cluster, shard) = with_a_shard().await;
     let leader = cluster.leader_of(shard).await;
     let victim = (0..3).find(|number| *number != leader).unwrap();
@@ -259,20 +259,11 @@ async fn a_removed_replica_on_a_full_disk_goes_as_soon_as_there_is_room() {
     cluster.nodes[victim].disk.files().set_space(Some(0));
     cluster.restart(victim).await;
     eventually("its copy of the catalog tells it", || {
-        let catalog = cluster.nodes[victim].host().catalog();
-        let is_told = catalog.borrow().shards[&shard].replica_on(node(&cluster, victim)).is_none();
-        is_told.then_some(())
-    })
-    .await;
-    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
-    let ended = &cluster.nodes[victim].ended.0;
-    assert!(!ended.load(std::sync::atomic::Ordering::SeqCst), "the node has ended");
-    assert!(replica(&cluster, victim, shard).is_some(), "nothing can be noted yet");
-    cluster.nodes[victim].disk.files().set_space(None);
-    eventually("there is room for the word that it is gone", || {
         replica(&cluster, victim, shard).is_none().then_some(())
     })
     .await;
+    let ended = &cluster.nodes[victim].ended.0;
+    assert!(!ended.load(std::sync::atomic::Ordering::SeqCst), "the node has ended");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

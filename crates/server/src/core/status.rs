@@ -5,7 +5,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anchorhold_consensus::{BrokenReplica, FORMAT_7, MapRepair, MapRetention, Replica, Role};
+use anchorhold_consensus::{
+    BrokenReplica, FORMAT_7, FullDisk, MapRepair, MapRetention, Replica, Role,
+};
 use anchorhold_model::ShardId;
 use anchorhold_model::ShardState;
 
@@ -32,6 +34,7 @@ impl Core {
         let log = self.log.stats();
         let maps = super::damaged_maps::describe(&MapRepair(&self.host).damaged());
         let kept_bytes = MapRetention(&self.host).kept().bytes();
+        let freeable = FullDisk(&self.host).freeable_bytes();
         let report = NodeReport {
             node: self.place.node,
             started: self.started,
@@ -51,7 +54,9 @@ impl Core {
             replicas: replicas
                 .map(|replica| {
                     let load = self.load.rate(&*self.clock, replica.shard_id());
-                    (replica.shard_id(), Arc::new(report_replica(self, &replica, load)))
+                    let mut report = report_replica(self, &replica, load);
+                    report.extension.freeable_bytes = freeable.get(&report.shard).copied();
+                    (report.shard, Arc::new(report))
                 })
                 .chain(broken)
                 .collect(),
@@ -166,7 +171,7 @@ fn report_extension(core: &Core, replica: &Replica, state: &ShardState) -> Repor
     };
     let age_ms_max = u128::from(core.placement.operator_ms_max);
     let has_recent_chunk = replica.last_chunk_age().is_some_and(|age| age.as_millis() < age_ms_max);
-    ReportExtension { map_bytes, has_recent_chunk }
+    ReportExtension { map_bytes, has_recent_chunk, freeable_bytes: None }
 }
 
 fn report_broken(broken: BrokenReplica) -> ReplicaReport {

@@ -3,23 +3,56 @@
 //! A full node takes neither entries nor snapshots, so it never reaches the deletes that would relieve it.
 //! The planner removes a replica that counts as lost, which frees its space, and then adds it again.
 //! One whose shard would not fit stays, because a recovery may need it.
+//!
+//! Invariants: a replica goes only if that frees more than its shard holds now. The next one waits until
+//! the node has removed it and its files.
+//!
+//! Not here: what a removal frees, and how it does without space (`consensus::host::full_disk`).
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
-use anchorhold_model::{NodeId, ReplicaRole, ShardId, Timestamp};
+use anchorhold_model::catalog::Step;
+use anchorhold_model::{NodeId, ReplicaRole, ShardDescriptor, Timestamp};
 use anchorhold_placement::headroom::{VOTER_LAG_BYTES_MAX, VOTER_LAG_ENTRIES_MAX};
 use anchorhold_placement::{ClusterView, DiskState, PlacementConfig, ReplicaStatus, ShardStatus};
 
 use super::cluster_status::Poll;
+use crate::report::ReplicaReport;
 
-/// Time between two replicas of one node, in which the first one's space returns.
+/// The least time between two replicas of one node, in which its disk's state follows the first one's removal.
 const PAUSE_MS: u64 = 10_000;
 
-/// When each full node may lose its next replica.
+/// What was last done about each full node.
 #[derive(Default)]
-pub(super) struct FullDisks(BTreeMap<NodeId, Timestamp>);
+pub(super) struct FullDisks {
+    /// When it may lose its next replica.
+    next_loss: BTreeMap<NodeId, Timestamp>,
+    /// When it may be told again of its removed ones.
+    next_repeat: BTreeMap<NodeId, Timestamp>,
+}
 
 impl FullDisks {
+    /// The shards of which full nodes still have a removed replica. A node whose log has no room cannot learn
+    /// that from the catalog, and may have missed the call of the shard's leader.
+    pub(super) fn removals_to_repeat<'a>(
+        &mut self,
+        survey: &'a Poll,
+        view: &ClusterView,
+        now: Timestamp,
+    ) -> Vec<(NodeId, &'a ShardDescriptor)> {
+        self.next_repeat.retain(|_, next| now < *next);
+        let mut removals = Vec::new();
+        for (node, _) in view.nodes().filter(|(node, _)| node.disk == DiskState::Full) {
+            let node_id = node.node_id;
+            if let Entry::Vacant(next) = self.next_repeat.entry(node_id) {
+                removals.extend(removed(survey, node_id).map(|(_, shard)| (node_id, shard)));
+                next.insert(Timestamp(now.0.saturating_add(PAUSE_MS)));
+            }
+        }
+        removals
+    }
+
     /// Marks one replica of each such node as lost in the view.
     pub(super) fn mark_lost(
         &mut self,
@@ -28,11 +61,14 @@ impl FullDisks {
         config: &PlacementConfig,
         now: Timestamp,
     ) {
-        self.0.retain(|_, next| now < *next);
+        self.next_loss.retain(|_, next| now < *next);
         let relievable = view.nodes().filter(|(node, tally)| {
+            let capacity_bytes =
+                || node.capacity_bytes + replicas(survey, node.node_id).map(stranded).sum::<u64>();
             node.disk == DiskState::Full
-                && !self.0.contains_key(&node.node_id)
-                && tally.bytes <= node.capacity_bytes / 1_000 * config.repair_usage_permille
+                && !self.next_loss.contains_key(&node.node_id)
+                && tally.bytes <= capacity_bytes() / 1_000 * config.repair_usage_permille
+                && !is_removing(survey, view, node.node_id)
         });
         for node_id in Vec::from_iter(relievable.map(|(node, _)| node.node_id)) {
             let Some(mut shard) = stalest(survey, view, node_id).cloned() else { continue };
@@ -40,9 +76,43 @@ impl FullDisks {
                 (replica.is_lost, replica.is_live) = (true, false);
             }
             view.set_shard(shard);
-            self.0.insert(node_id, Timestamp(now.0.saturating_add(PAUSE_MS)));
+            self.next_loss.insert(node_id, Timestamp(now.0.saturating_add(PAUSE_MS)));
         }
     }
+}
+
+fn replicas(survey: &Poll, node_id: NodeId) -> impl Iterator<Item = &ReplicaReport> {
+    let report = survey.reports.get(&node_id).into_iter();
+    report.flat_map(|report| report.replicas.values().map(|replica| &**replica))
+}
+
+/// The bytes that a replica's removal would free. Before format 9 a node does not say.
+fn freeable(replica: &ReplicaReport) -> u64 {
+    replica.extension.freeable_bytes.unwrap_or(replica.bytes)
+}
+
+/// The bytes of deleted maps that a replica keeps, because it can write no checkpoint or snapshot.
+fn stranded(replica: &ReplicaReport) -> u64 {
+    freeable(replica).saturating_sub(replica.bytes)
+}
+
+/// A node's replicas that take themselves for members and are none, each with its shard.
+fn removed(
+    survey: &Poll,
+    node_id: NodeId,
+) -> impl Iterator<Item = (&ReplicaReport, &ShardDescriptor)> {
+    replicas(survey, node_id).filter_map(|own| {
+        let shard = survey.catalog.shards.get(&own.shard)?;
+        let is_member = |shard: &ShardDescriptor| shard.replica(own.replica).is_some();
+        (is_member(&own.descriptor) && !is_member(shard)).then_some((own, shard))
+    })
+}
+
+/// Whether a replica is about to leave a node. Once it has, the node reports nothing as freeable until its
+/// files are gone.
+fn is_removing(survey: &Poll, view: &ClusterView, node_id: NodeId) -> bool {
+    view.in_flight().any(|operator| operator.steps.contains(&Step::RemoveReplica(node_id)))
+        || removed(survey, node_id).any(|(own, _)| 0 < freeable(own))
 }
 
 /// The shard whose replica on a node holds the most deleted bytes, among those that can spare it.
@@ -53,23 +123,28 @@ fn stalest<'a>(survey: &Poll, view: &'a ClusterView, node_id: NodeId) -> Option<
             && voter.lag_bytes <= VOTER_LAG_BYTES_MAX
             && view.node(voter.node_id).is_some_and(|node| node.disk == DiskState::Normal)
     };
-    let surplus = |shard_id: &ShardId, bytes: u64| {
-        let shard = view.shard(*shard_id).filter(|_| view.operator(*shard_id).is_none())?;
+    let surplus = |report: &ReplicaReport| {
+        let shard = view.shard(report.shard).filter(|_| view.operator(report.shard).is_none())?;
+        let bytes = freeable(report);
         let own = shard.replicas.iter().find(|it| it.node_id == node_id)?;
         let others = shard.replicas.iter().filter(|it| it.node_id != node_id);
+        // An older node's bytes may be about to follow the deletes that it has.
+        let is_stale = 0 < own.lag_entries || report.extension.freeable_bytes.is_some();
         let is_spare = shard.leader.is_some_and(|leader| leader != node_id)
-            && 0 < own.lag_entries
+            && is_stale
             && others.filter(|it| it.role == ReplicaRole::Voter).all(is_sound);
         (is_spare && shard.bytes < bytes).then(|| (bytes - shard.bytes, shard))
     };
-    let replicas = survey.reports.get(&node_id)?.replicas.iter();
-    let stale = replicas.filter_map(|(shard_id, replica)| surplus(shard_id, replica.bytes));
+    let stale = replicas(survey, node_id).filter_map(surplus);
     stale.max_by_key(|(bytes, shard)| (*bytes, shard.shard_id)).map(|(_, shard)| shard)
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use anchorhold_model::ShardId;
+    use anchorhold_model::catalog::CatalogChange;
 
     use super::*;
     use crate::scheduler::cluster_status::Survey;
@@ -108,6 +183,51 @@ mod tests {
         assert_eq!(lost(&mut disks, &found, 0), [(ShardId(12), NodeId(3))]);
         assert_eq!(lost(&mut disks, &found, PAUSE_MS - 1), []);
         assert_eq!(lost(&mut disks, &found, PAUSE_MS).len(), 1);
+    }
+
+    /// Changes the reports of node 3's replicas.
+    fn change_replicas(found: &mut Survey, change: impl Fn(&mut ReplicaReport)) {
+        let replicas = found.reports.get_mut(&NodeId(3)).unwrap().replicas.values_mut();
+        replicas.for_each(|replica| change(Arc::make_mut(replica)));
+    }
+
+    #[test]
+    fn no_replica_is_given_up_that_frees_nothing() {
+        let mut found = after_deletes(50);
+        change_replicas(&mut found, |replica| replica.extension.freeable_bytes = Some(0));
+        assert_eq!(lost(&mut FullDisks::default(), &found, 0), []);
+        change_replicas(&mut found, |replica| {
+            replica.extension.freeable_bytes = Some(if replica.shard.0 == 7 { GB / 2 } else { 0 });
+        });
+        assert_eq!(lost(&mut FullDisks::default(), &found, 0), [(ShardId(7), NodeId(3))]);
+    }
+
+    #[test]
+    fn a_replica_that_has_applied_its_deletes_and_cannot_free_their_maps_is_given_up() {
+        let mut found = after_deletes(12);
+        change_replicas(&mut found, |replica| {
+            replica.extension.freeable_bytes = Some(replica.bytes);
+            if replica.shard.0 <= 12 {
+                (replica.bytes, replica.applied_index) = (1, Some(99));
+            }
+        });
+        assert_eq!(lost(&mut FullDisks::default(), &found, 0), [(ShardId(12), NodeId(3))]);
+    }
+
+    #[test]
+    fn a_node_that_still_has_a_removed_replica_is_told_again_and_loses_no_other() {
+        let (mut found, mut disks) = (after_deletes(50), FullDisks::default());
+        let mut shard = found.catalog.shards[&ShardId(50)].clone();
+        shard.replicas.retain(|replica| replica.node_id != NodeId(3));
+        shard.epoch.conf_version += 2;
+        Arc::make_mut(&mut found.poll.catalog).absorb(&CatalogChange::Shard(shard.clone()));
+        assert_eq!(lost(&mut disks, &found, 0), []);
+        let mut told = |now_ms| disks.removals_to_repeat(&found, &view(&found), Timestamp(now_ms));
+        assert_eq!(told(0), [(NodeId(3), &shard)]);
+        assert_eq!(told(PAUSE_MS - 1), []);
+        assert_eq!(told(PAUSE_MS).len(), 1);
+        found.reports.get_mut(&NodeId(3)).unwrap().replicas.remove(&ShardId(50));
+        assert_eq!(lost(&mut disks, &found, 0), [(ShardId(49), NodeId(3))]);
     }
 
     #[test]

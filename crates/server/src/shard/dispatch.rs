@@ -533,6 +533,7 @@ fn read_reply(bytes: &[u8], is_write: bool) -> Result<ShardReply, ShardError> {
             NodeReply::Status(_)
             | NodeReply::ExtendedStatus(..)
             | NodeReply::StatusWithFindings(..)
+            | NodeReply::StatusOfFullDisk(..)
             | NodeReply::BallastReleased(_)
             | NodeReply::Operated(_)
             | NodeReply::Digested(_)

@@ -31,10 +31,13 @@ pub(super) struct Engine {
 
 impl Engine {
     pub(super) fn new(db: sled::Db, tree: sled::Tree, paths: Paths) -> std::io::Result<Self> {
+        let file = File::open(paths.engine.join("db"))?;
+        // A killed process may have left unsynced writes. A power cut must not take back what a start has seen.
+        file.sync_data()?;
         Ok(Self {
             db,
             tree,
-            file: File::open(paths.engine.join("db"))?,
+            file,
             paths,
             condemned: OnceLock::new(),
             #[cfg(test)]

@@ -4,6 +4,7 @@
 //! replaced as a whole and stays when the group's files are removed.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use parking_lot::{Mutex, RwLock};
@@ -20,7 +21,8 @@ const CHECKSUM_BYTES: usize = 4;
 #[derive(Default)]
 pub(super) struct Cards {
     known: Mutex<BTreeMap<GroupId, Vec<u8>>>,
-    /// Writers share it. Whoever restores a card holds it alone, and so overwrites no newer one.
+    /// Readers and writers share it. Whoever restores a card holds it alone, and so overwrites no newer one.
+    /// So does whoever writes in place, so that nobody reads half of that.
     writing: RwLock<()>,
 }
 
@@ -31,7 +33,9 @@ impl SnapshotStore {
     /// [`SnapshotError::Io`]; [`SnapshotError::Damaged`] if it is not what was written.
     pub fn card(&self, group: GroupId) -> Result<Option<Vec<u8>>, SnapshotError> {
         let path = self.card_path(group);
+        let shared = self.cards.writing.read();
         let read = durable::read(self.fs(), &path);
+        drop(shared);
         let read = read.map_err(|source| SnapshotError::Io { path: path.clone(), source })?;
         let Some(mut content) = read else {
             return Ok(self.cards.known.lock().get(&group).cloned());
@@ -57,6 +61,26 @@ impl SnapshotStore {
         Ok(())
     }
 
+    /// Writes a card over one of the same length, durably. That needs no free space, but a crash may leave
+    /// the card damaged.
+    ///
+    /// # Errors
+    /// [`SnapshotError::Io`], with `StorageFull` if there is no such card.
+    pub fn overwrite_card(&self, group: GroupId, content: &[u8]) -> Result<(), SnapshotError> {
+        let _alone = self.cards.writing.write();
+        let (path, bytes) = (self.card_path(group), with_checksum(content));
+        let write = || match self.fs().open(&path) {
+            Ok(file) if file.length()? == bytes.len() as u64 => {
+                file.write_at(&bytes, 0).and_then(|()| file.sync_data())
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+            Ok(_) | Err(_) => Err(ErrorKind::StorageFull.into()),
+        };
+        write().map_err(|source| SnapshotError::Io { path: path.clone(), source })?;
+        self.cards.known.lock().insert(group, content.to_vec());
+        Ok(())
+    }
+
     /// Writes the known cards again whose files are gone.
     pub(super) fn restore_cards(
         &self,
@@ -77,9 +101,7 @@ impl SnapshotStore {
 
     fn write_card(&self, group: GroupId, content: &[u8]) -> Result<(), SnapshotError> {
         let path = self.card_path(group);
-        let mut bytes = content.to_vec();
-        bytes.extend_from_slice(&crc32c::crc32c(content).to_le_bytes());
-        durable::replace(self.fs(), &path, &bytes)
+        durable::replace(self.fs(), &path, &with_checksum(content))
             .map_err(|source| SnapshotError::Io { path, source })
     }
 
@@ -87,6 +109,10 @@ impl SnapshotStore {
         let prefix = group_prefix(group);
         self.dir().join(format!("{}.card", prefix.trim_end_matches('-')))
     }
+}
+
+fn with_checksum(content: &[u8]) -> Vec<u8> {
+    [content, &crc32c::crc32c(content).to_le_bytes()].concat()
 }
 
 #[cfg(test)]

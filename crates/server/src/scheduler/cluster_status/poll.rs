@@ -19,7 +19,7 @@ use super::{REPORT_TIMEOUT, SPANNED_VOTERS, VOTERS};
 use crate::core::Core;
 use crate::protocol::{NodeReply, NodeRequest};
 use crate::report::finding::Finding;
-use crate::report::{Asked, NodeReport, ReplicaReport, ReportMark, Seen};
+use crate::report::{Asked, NodeReport, ReplicaReport, ReportDifference, ReportMark, Seen};
 use crate::scheduler::lost_nodes::{self, Size};
 
 /// The cluster at one moment, as seen from one node.
@@ -117,6 +117,10 @@ pub(crate) fn answer(core: &Core, known: Option<ReportMark>) -> NodeReply {
     let difference = Box::new(core.report_since(known));
     let extensions = difference.extensions();
     let findings = Vec::from_iter(difference.report.findings.iter().map(Finding::encode_to_vec));
+    let freeable = difference.freeable_bytes();
+    if !freeable.is_empty() {
+        return NodeReply::StatusOfFullDisk(difference, extensions, findings, freeable);
+    }
     match (findings.is_empty(), extensions.is_empty()) {
         (true, true) => NodeReply::Status(difference),
         (true, false) => NodeReply::ExtendedStatus(difference, extensions),
@@ -130,14 +134,21 @@ pub(super) fn read_report(core: &Core, asked: &Asked, reply: NodeReply) -> Optio
         *difference
     } else if let NodeReply::ExtendedStatus(difference, extensions) = reply {
         difference.with_extensions(&extensions)
-    } else if let NodeReply::StatusWithFindings(mut difference, extensions, findings) = reply {
-        let findings = findings.iter().map(|bytes| Finding::decode(&bytes[..]).ok());
-        difference.report.findings = findings.collect::<Option<_>>()?;
-        difference.with_extensions(&extensions)
+    } else if let NodeReply::StatusWithFindings(difference, extensions, findings) = reply {
+        with_findings(*difference, &findings)?.with_extensions(&extensions)
+    } else if let NodeReply::StatusOfFullDisk(difference, extensions, findings, freeable) = reply {
+        let difference = with_findings(*difference, &findings)?.with_extensions(&extensions);
+        difference.with_freeable_bytes(&freeable)
     } else {
         return None;
     };
     core.known_reports.answer(asked, difference)
+}
+
+fn with_findings(mut difference: ReportDifference, sent: &[Vec<u8>]) -> Option<ReportDifference> {
+    let findings = sent.iter().map(|bytes| Finding::decode(&bytes[..]).ok());
+    difference.report.findings = findings.collect::<Option<_>>()?;
+    Some(difference)
 }
 
 impl Poll {

@@ -49,7 +49,7 @@ pub(crate) fn example(nodes: u64, disk_bytes: u64) -> Survey {
         let range = KeyRange { start: Key(number.into()), end: Some(Key(u128::from(number) + 1)) };
         let shard = ShardDescriptor::found(ShardId(number), range, DEFAULT_CLASS, &voters);
         for node in voters {
-            let extension = ReportExtension { map_bytes: Some(MAP_BYTES), has_recent_chunk: false };
+            let extension = ReportExtension { map_bytes: Some(MAP_BYTES), ..Default::default() };
             let (bytes, held) = (MAP_BYTES + ROW_BYTES, replica(&shard, node.0, node == voters[0]));
             let report = found.reports.get_mut(&node).unwrap();
             report.disk_bytes_free -= MAP_BYTES + DISK_BYTES_PER_ROW_BYTE * ROW_BYTES;

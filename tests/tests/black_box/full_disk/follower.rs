@@ -1,0 +1,114 @@
+//! A follower whose disk is really full recovers by itself once enough anchors are deleted.
+
+use std::collections::BTreeMap;
+
+use anchorhold_proto::{admin_v1, v1};
+use anchorhold_tests::cluster::{TestAccount, TestCluster};
+use anchorhold_tests::rpc::{geo_anchor, request_id};
+use anchorhold_tests::small_disks::SmallDisks;
+use anchorhold_tests::wait::until;
+
+use super::wait_for_disks;
+
+/// The ballast lifts a disk from full to almost full, as by default. The log has room for more than the ballast.
+const SETTINGS: &str = "[disk]\nalmost_full_bytes = 25165824\nfull_bytes = 3145728\n\
+                        ballast_bytes = 4194304\n\
+                        [consensus]\ncheckpoint_interval_ms = 200\nsnapshot_log_bytes = 4194304\n\
+                        [placement]\nsteady_ms = 1000\nsplit_bytes = 1073741824\n";
+const DISK_MEBIBYTES: u32 = 256;
+/// What another program leaves of the follower's disk, beside its ballast and the first segment of its log.
+const FOLLOWER_BYTES: u64 = 80 << 20;
+const FOLLOWER: usize = 2;
+const MAP_BYTES: usize = 800_000;
+/// Maps that come after the disk is full, and stay. They outweigh the ballast and the free space.
+const LATER_MAPS: u32 = 12;
+
+/// Stores an anchor with a map of its own, and returns its id.
+async fn store(cluster: &TestCluster, account: &TestAccount, number: u32) -> String {
+    let (rpc, request) = (cluster.account_rpc(0, account), request_id());
+    let created = until("an anchor", || rpc.create(geo_anchor(47.0, 8.0, 0.0), &request)).await;
+    let id = created.anchor.expect("the anchor").id;
+    let content = number.to_le_bytes().repeat(MAP_BYTES / 4).into();
+    let set = v1::SetFeatureMapRequest {
+        id: id.clone(),
+        feature_map: Some(v1::FeatureMap { format: "mine".to_owned(), content }),
+        request_id: request_id(),
+        ..Default::default()
+    };
+    until("a map", || async { rpc.anchors().set_feature_map(rpc.request(set.clone())).await })
+        .await;
+    id
+}
+
+async fn follower(cluster: &TestCluster) -> admin_v1::Node {
+    let admin = cluster.admin(0);
+    let list = || async { admin.clusters().list_nodes(admin.request(Default::default())).await };
+    let mut nodes = until("the nodes", list).await.into_inner().nodes.into_iter();
+    nodes.find(|node| node.zone == "c").expect("the follower")
+}
+
+/// The ids of a node's replicas, by shard.
+async fn replica_ids(cluster: &TestCluster, node_id: u64) -> BTreeMap<u64, u64> {
+    let admin = cluster.admin(0);
+    let list = || async { admin.clusters().list_shards(admin.request(Default::default())).await };
+    let shards = until("the shards", list).await.into_inner().shards.into_iter();
+    let own = shards.filter_map(|shard| {
+        Some((shard.shard_id, shard.replicas.iter().find(|it| it.node_id == node_id)?.replica_id))
+    });
+    own.collect()
+}
+
+async fn check_recovery(releases_ballast: bool) {
+    let disks = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap();
+    let cluster = TestCluster::start_on_small_disks(&disks, SETTINGS).await.unwrap();
+    let (large, twins) = (cluster.account(1).await.unwrap(), cluster.account(1).await.unwrap());
+    // The second shard's replica frees nothing: the first shard has its map too.
+    let twin = store(&cluster, &twins, 0).await;
+    store(&cluster, &large, 0).await;
+    disks.fill(FOLLOWER, FOLLOWER_BYTES).unwrap();
+    let mut old = Vec::new();
+    for number in 1.. {
+        old.push(store(&cluster, &large, number).await);
+        if follower(&cluster).await.disk() == admin_v1::DiskState::Full {
+            break;
+        }
+    }
+    for number in 0..LATER_MAPS {
+        store(&cluster, &large, u32::MAX - number).await;
+    }
+    let node_id = follower(&cluster).await.node_id;
+    let (before, processes) =
+        (replica_ids(&cluster, node_id).await, cluster.process_ids().unwrap());
+    // Not a byte is left, so no write succeeds that needs one.
+    disks.fill(FOLLOWER, 0).unwrap();
+    if releases_ballast {
+        let admin = cluster.admin(0);
+        let request = admin.request(admin_v1::ReleaseBallastRequest { node_id });
+        let released = admin.clusters().release_ballast(request).await.unwrap().into_inner();
+        assert_eq!(released.bytes_released, 4 << 20);
+    }
+
+    let doomed = [(&twins, &twin)].into_iter().chain(old.iter().map(|id| (&large, id)));
+    for (account, id) in doomed {
+        let (rpc, request) = (cluster.account_rpc(0, account), request_id());
+        until("a delete", || rpc.delete(id, "", &request)).await;
+    }
+    wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
+    cluster.wait_healthy().await;
+    let after = replica_ids(&cluster, node_id).await;
+    let replaced = before.iter().filter(|(shard, id)| after[shard] != **id);
+    assert_eq!(replaced.count(), 1, "{before:?} became {after:?}");
+    assert_eq!(cluster.process_ids().unwrap(), processes);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs user namespaces"]
+async fn a_follower_without_a_free_byte_recovers_after_deletes() {
+    check_recovery(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs user namespaces"]
+async fn a_full_follower_whose_ballast_is_released_recovers_after_deletes() {
+    check_recovery(true).await;
+}
