@@ -64,7 +64,7 @@ pub use crate::report::{Seen, ShardPast};
 
 use self::cluster_status::{Poll, Survey, collect};
 use self::disk_gauges::DiskGauges;
-use self::disk_space::DiskModel;
+use self::disk_space::DiskModels;
 use self::executor::Ends;
 use self::full_disks::FullDisks;
 use self::headroom::HeadroomGauges;
@@ -266,13 +266,13 @@ impl Scheduler {
         let seen = self.observer.seen(survey, &self.settings, config.split_load, now);
         self.core.seen.lock().clone_from(seen);
         self.disks.look(&seen.slow_disks);
-        let disks = DiskModel::of(survey);
+        let disks = DiskModels::of(survey);
         #[cfg(debug_assertions)]
         let disks = match self.core.host.has_mutant(Mutant::MapCountedTwice) {
             true => disks.with_maps_counted_twice(),
             false => disks,
         };
-        let mut view = view::view_with(survey, links, catalog, &self.settings, seen, disks);
+        let mut view = view::view_with(survey, links, catalog, &self.settings, seen, &disks);
         self.broken_links.retain(|_, until| now < *until);
         self.broken_links.keys().for_each(|(from, to)| view.avoid(*from, *to));
         self.postponed_splits.retain(|_, until| now < *until);

@@ -10,7 +10,7 @@ use anchorhold_placement::{
 use crate::config::PlacementSettings;
 use crate::report::{NodeReport, ReplicaReport, Seen, ShardPast};
 use crate::scheduler::cluster_status::{Poll, ShardSurvey, Survey};
-use crate::scheduler::disk_space::DiskModel;
+use crate::scheduler::disk_space::DiskModels;
 use crate::scheduler::links::{self, Links};
 
 /// What the planner knows; `seen` is what was seen over time.
@@ -20,7 +20,7 @@ pub fn cluster_view(
     settings: &PlacementSettings,
     seen: &Seen,
 ) -> ClusterView {
-    view_with(survey, &survey.links, catalog, settings, seen, DiskModel::of(survey))
+    view_with(survey, &survey.links, catalog, settings, seen, &DiskModels::of(survey))
 }
 
 /// The same with given links and a given model of the disks.
@@ -30,7 +30,7 @@ pub(crate) fn view_with(
     catalog: &CatalogState,
     settings: &PlacementSettings,
     seen: &Seen,
-    disks: DiskModel,
+    disks: &DiskModels,
 ) -> ClusterView {
     let config = settings.planning(&catalog.scheduler);
     let mut view = ClusterView::new(config);
@@ -46,7 +46,8 @@ pub(crate) fn view_with(
     let unelectable = links::unelectable(survey, links, &shards);
     for node in catalog.nodes.values() {
         let report = survey.reports.get(&node.node_id);
-        let capacity_bytes = report.map_or(0, |report| disks.capacity_bytes(report, &config));
+        let capacity_bytes =
+            report.map_or(0, |report| disks.region(&node.region).capacity_bytes(report, &config));
         let mut status = node_status(node, report, settings, seen, capacity_bytes);
         status.is_slow |= unelectable.contains(&node.node_id);
         view.set_node(status);

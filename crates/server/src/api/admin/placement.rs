@@ -26,7 +26,7 @@ use crate::api::middleware::audit_target::{self, copy};
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
 use crate::scheduler::cluster_status::Survey;
-use crate::scheduler::disk_space::DiskModel;
+use crate::scheduler::disk_space::{DiskModel, DiskModels};
 use crate::scheduler::explain::Explainer;
 use crate::scheduler::links::Links;
 use crate::scheduler::view::{cluster_view, led_by, view_with};
@@ -153,8 +153,8 @@ async fn decommission_node(
 /// Where the replicas and leaders are, for calls that give no verdict.
 async fn look(call: &Call) -> ClusterView {
     let (core, poll) = (&call.core, call.core.poll().await);
-    let (seen, disks) = (poll.seen().cloned().unwrap_or_default(), DiskModel::of(&poll));
-    view_with(&poll, &Links::default(), &core.catalog(), &core.placement, &seen, disks)
+    let (seen, disks) = (poll.seen().cloned().unwrap_or_default(), DiskModels::of(&poll));
+    view_with(&poll, &Links::default(), &core.catalog(), &core.placement, &seen, &disks)
 }
 
 /// The same, with a shard that the catalog here may not show yet.
@@ -431,9 +431,9 @@ async fn get_headroom(
     let survey = findings::survey(&call).await?;
     let config = call.core.placement.planning(&call.core.catalog().scheduler);
     let zones = headroom::of_zones(&survey, &view_of(&call, &survey), &config);
-    let disks = DiskModel::of(&survey);
+    let disks = DiskModels::of(&survey);
     let zones = zones.iter().map(|zone| {
-        let mut answer = zone_headroom(zone, &sick_disks(&survey), disks);
+        let mut answer = zone_headroom(zone, &sick_disks(&survey), disks.region(&zone.region));
         // The planner knows nothing of the catalog's own group.
         if !survey.catalog_survives_without(&zone.region, &zone.zone) {
             answer.risks.insert(0, "the catalog would have no quorum".to_owned());
