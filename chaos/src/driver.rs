@@ -15,6 +15,7 @@ mod guard;
 mod namespaces;
 mod regions;
 mod releases;
+mod small_disks;
 mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +41,7 @@ pub use self::namespaces::{INSIDE_VARIABLE, available as namespaces_available};
 use self::namespaces::{NAMESPACE_VARIABLE, Namespaces};
 pub(crate) use self::releases::Release;
 use self::releases::Releases;
+pub(crate) use self::small_disks::SmallDisks;
 pub use self::survey::Survey;
 use crate::control::{CONTROL_VARIABLE, Control, FAILPOINT};
 use crate::cut::Cut;
@@ -130,6 +132,8 @@ pub struct ProcessDriver {
     binary: PathBuf,
     /// `None` unless the nodes began with the previous release.
     releases: Option<Releases>,
+    /// `None` unless each node has a `tmpfs`.
+    pub(crate) small_disks: Option<SmallDisks>,
 }
 
 /// How long all nodes together may take to become ready.
@@ -146,16 +150,18 @@ impl ProcessDriver {
     /// # Errors
     /// If one does not start; nothing is left behind then.
     pub async fn start(config: DriverConfig) -> anyhow::Result<Self> {
-        Self::launch(config, false, None).await
+        Self::launch(config, false, None, None).await
     }
 
     /// As [`Self::start`]; with `has_tls`, every port speaks TLS. With `previous_binary`, all nodes
-    /// begin with that one.
+    /// begin with that one. With `tmpfs_bytes`, each has a file system of that size.
     pub(crate) async fn launch(
-        config: DriverConfig,
+        mut config: DriverConfig,
         has_tls: bool,
         previous_binary: Option<&Path>,
+        tmpfs_bytes: Option<u64>,
     ) -> anyhow::Result<Self> {
+        let small_disks = tmpfs_bytes.map(|it| SmallDisks::mount(&mut config, it)).transpose()?;
         let mut cluster = ProcessCluster::prepare(LaunchConfig {
             binary: match config.kind {
                 DriverKind::Process => config.binary.clone(),
@@ -220,6 +226,7 @@ impl ProcessDriver {
             extras,
             binary: config.binary,
             releases,
+            small_disks,
             nodes,
         })
     }

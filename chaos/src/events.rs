@@ -44,6 +44,17 @@ pub struct LossEvent {
     pub missing: Option<String>,
 }
 
+/// What became of a full disk after deletes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FullDiskEvent {
+    /// The node.
+    pub node: String,
+    /// The bytes of the deleted maps.
+    pub deleted_bytes: u64,
+    /// Why it has not recovered, for people.
+    pub problem: Option<String>,
+}
+
 /// What can happen in a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -115,6 +126,8 @@ pub enum EventKind {
     Flood(FloodEvent),
     /// A loss that headroom had accepted is rebuilt, or its time is over.
     Loss(LossEvent),
+    /// A full disk has room again after deletes, or its time is over.
+    FullDisk(FullDiskEvent),
     /// Something happened to regions.
     Region(RegionEvent),
     /// Optional phases are not run, because the node binary has no hooks.

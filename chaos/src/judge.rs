@@ -11,6 +11,7 @@ mod collect;
 mod deaths;
 mod drill;
 mod gaps;
+mod full_disk;
 mod headroom;
 mod matrix;
 mod names;

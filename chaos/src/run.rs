@@ -247,8 +247,13 @@ async fn go(
         mutants: config.mutants.clone(),
         node_arguments: [settings_of(scenario), config.node_arguments.clone()].concat(),
     };
-    let driver = ProcessDriver::launch(driver_config, config.asked.tls, previous_binary).await?;
-    let driver = Arc::new(driver);
+    let driver = ProcessDriver::launch(
+        driver_config,
+        config.asked.tls,
+        previous_binary,
+        scenario.tmpfs_bytes,
+    );
+    let driver = Arc::new(driver.await?);
     let clients = driver.clients().await?;
     let workloads = start_workloads(scenario, &clients, clock, directory, &mut rng).await?;
     let (topology, directory) = (scenario.topology.clone(), directory.clone());

@@ -55,6 +55,8 @@ pub struct Scenario {
     pub phases: Vec<Phase>,
     /// Settings of all nodes, `key=value` each: what `start --set` takes.
     pub node_settings: Vec<String>,
+    /// The size of a `tmpfs` for each node's data; `None` if that lies in the run's directory.
+    pub tmpfs_bytes: Option<u64>,
     /// What must hold.
     pub invariants: Vec<Invariant>,
     /// What must stay within bounds: measure, statistic and unit are in the name.
@@ -185,6 +187,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("zone-heal-heavy", include_str!("../scenarios/zone-heal-heavy.toml")),
     ("sized-disks", include_str!("../scenarios/sized-disks.toml")),
     ("replaced-disk", include_str!("../scenarios/replaced-disk.toml")),
+    ("full-tmpfs", include_str!("../scenarios/full-tmpfs.toml")),
     ("leader-loss", include_str!("../scenarios/leader-loss.toml")),
     ("node-kill-storm", include_str!("../scenarios/node-kill-storm.toml")),
     ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),

@@ -54,6 +54,7 @@ invariants! {
     KeysCoveredOnce "keys_covered_once" "After the faults end, the key ranges of each account's shards have no gap and no overlap.";
     ZonesDistinct "zones_distinct" "After the faults end, the voters of each shard are in different zones.";
     AcceptedLossRebuilt "accepted_loss_rebuilt" "A loss that headroom accepted beforehand is rebuilt afterwards.";
+    DeletesFreeSpace "deletes_free_space" "Deleting data frees a node's space, even if its disk has no free byte.";
     PromisesKept "promises_kept" "After a power cut, a node's log still has the last term in which it voted and the last entry that it applied.";
     NodesRunOn "nodes_run_on" "No node exits by itself, except after an injected disk error, file damage or failpoint.";
     QuietAccountServed "quiet_account_served" "No call of a workload fails while another account floods the cluster.";

@@ -6,8 +6,8 @@ use std::ops::Range;
 use super::deaths::Death;
 use super::upgrade::RollbackCheck;
 use crate::events::{
-    Canary, DrillEvent, Event, EventKind, FaultEvent, FaultStage, FloodEvent, LogRecovery,
-    LossEvent, RegionEvent, Resources, Sample, UnreadLog,
+    Canary, DrillEvent, Event, EventKind, FaultEvent, FaultStage, FloodEvent, FullDiskEvent,
+    LogRecovery, LossEvent, RegionEvent, Resources, Sample, UnreadLog,
 };
 use crate::report::{PhaseSpan, Second};
 
@@ -37,6 +37,7 @@ pub(super) struct Story {
     shard_changes: Vec<(Range<u64>, [u64; 3])>,
     pub(super) floods: Vec<FloodEvent>,
     pub(super) losses: Vec<LossEvent>,
+    pub(super) full_disks: Vec<FullDiskEvent>,
     /// What happened to regions, by time.
     pub(super) regions: Vec<(u64, RegionEvent)>,
     /// Phases that the node binary could not run.
@@ -96,6 +97,7 @@ impl Story {
             }
             EventKind::Flood(flood) => self.floods.push(flood.clone()),
             EventKind::Loss(loss) => self.losses.push(loss.clone()),
+            EventKind::FullDisk(disk) => self.full_disks.push(disk.clone()),
             EventKind::Region(event) => self.regions.push((t_ns, event.clone())),
             EventKind::PhasesLeftOut { names } => self.phases_left_out.clone_from(names),
             EventKind::Failpoints { hits } => self.failpoints.clone_from(hits),

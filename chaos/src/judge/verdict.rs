@@ -10,8 +10,8 @@ use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
 use super::{
-    Invariant, budget, deaths, drill, headroom, matrix, overload, promises, regions, resources,
-    upgrade,
+    Invariant, budget, deaths, drill, full_disk, headroom, matrix, overload, promises, regions,
+    resources, upgrade,
 };
 use crate::checker::{Findings, Violation, convergence};
 use crate::events::read_events;
@@ -120,6 +120,7 @@ fn assemble(
     promises::judge(story, &mut findings);
     regions::judge(story, &mut findings);
     headroom::judge(&story.losses, &mut findings);
+    full_disk::judge(&story.full_disks, &mut findings);
     if asked.contains(&Invariant::ResourcesLevelOff) {
         resources::judge(&story.resources, &mut findings);
     }

@@ -14,6 +14,7 @@ mod decommission;
 mod erasure;
 mod failover;
 mod flood;
+mod full_disk;
 mod headroom;
 mod old_nodes;
 mod probe;
@@ -152,7 +153,7 @@ impl Commands {
             CommandKind::PauseScheduler {} => set_paused(run, true).await?,
             CommandKind::ResumeScheduler {} => set_paused(run, false).await?,
             CommandKind::Check(that) => {
-                check::run(run, &that, &self.accounts, &mut self.accepted_loss, longest).await?;
+                check::run(run, &that, accounts, &mut self.accepted_loss, rng, longest).await?;
             }
             CommandKind::Decommission {} => decommission::run(run, &mut self.rng, longest).await?,
         }

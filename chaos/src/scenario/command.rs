@@ -181,6 +181,14 @@ pub enum Expectation {
     },
     /// What the phase's faults took from the zone of the last `can_lose` is rebuilt.
     LossRebuilt {},
+    /// A node whose `tmpfs` has no free byte gets space back when maps are deleted.
+    DeletesFreeSpace {
+        /// The node.
+        node: String,
+        /// Whether its ballast is released before the deletes.
+        #[serde(default)]
+        release_ballast: bool,
+    },
 }
 
 /// Anything that can be waited for.
@@ -325,6 +333,7 @@ impl fmt::Display for Expectation {
             Self::PairCatchesUp { region, .. } => write!(f, "the pair of {region} catches up"),
             Self::CanLose { zone } => write!(f, "zone {zone} can be lost"),
             Self::LossRebuilt {} => f.write_str("the loss is rebuilt"),
+            Self::DeletesFreeSpace { node, .. } => write!(f, "deletes free the space of {node}"),
         }
     }
 }

@@ -38,6 +38,7 @@ struct ScenarioText {
     move_every_s: Option<Spanned<f64>>,
     #[serde(default)]
     node_settings: Vec<String>,
+    tmpfs_bytes: Option<u64>,
     #[serde(default)]
     invariants: Vec<Spanned<String>>,
     #[serde(default)]
@@ -172,6 +173,7 @@ fn build(
         workload_regions,
         phases: phases.collect::<Result<_, _>>()?,
         node_settings: parsed.node_settings,
+        tmpfs_bytes: parsed.tmpfs_bytes,
         invariants: invariants(&parsed.invariants)?,
         budgets: budgets(parsed.budgets)?,
     };
@@ -193,6 +195,32 @@ fn check_whole(scenario: &Scenario) -> Result<(), &'static str> {
     let expires = scenario.workloads.iter().any(|one| matches!(one, WorkloadConfig::Expiry(_)));
     if expires && scenario.commands().any(|kind| matches!(kind, CommandKind::Failover { .. })) {
         return Err("the workload `expiry` cannot be checked across a failover: drop one of them");
+    }
+    check_tmpfs(scenario)
+}
+
+fn check_tmpfs(scenario: &Scenario) -> Result<(), &'static str> {
+    let Some(bytes) = scenario.tmpfs_bytes else {
+        let mut kinds = scenario.commands();
+        return match kinds
+            .any(|it| matches!(it, CommandKind::Check(Expectation::DeletesFreeSpace { .. })))
+        {
+            true => Err("the check `deletes_free_space` needs tmpfs_bytes"),
+            false => Ok(()),
+        };
+    };
+    if !(50_000_000..=4_000_000_000).contains(&bytes) {
+        return Err("tmpfs_bytes must be from 50000000 to 4000000000");
+    }
+    // The harness does not see the nodes' files.
+    let needs_files = |kind: &FaultKind| {
+        use FaultKind::{BitFlip, Copy, PowerLoss, TornTail, Wipe};
+        matches!(kind, BitFlip | Copy | PowerLoss | TornTail | Wipe)
+    };
+    if scenario.kinds().iter().any(needs_files) || scenario.needs_previous_binary() {
+        return Err(
+            "tmpfs_bytes rules out upgrades, and faults that read or change a node's files",
+        );
     }
     Ok(())
 }
@@ -329,7 +357,9 @@ fn check_expectation(
             }
             at.iter().try_for_each(check)
         }
-        Expectation::DrainWaits { node } => check(node),
+        Expectation::DrainWaits { node } | Expectation::DeletesFreeSpace { node, .. } => {
+            check(node)
+        }
         Expectation::CanLose { zone } => Selector::Zone(Pick::Named(zone.clone())).check(places),
         Expectation::LossRebuilt {} => Ok(()),
         Expectation::PairCatchesUp { map_bytes, .. } => {

@@ -192,6 +192,7 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
             invariant,
             Invariant::PromisesKept
                 | Invariant::AcceptedLossRebuilt
+                | Invariant::DeletesFreeSpace
                 | Invariant::ResolvesRight
                 | Invariant::QuietAccountServed
                 | Invariant::RefusedWritesAbsent

@@ -82,7 +82,8 @@ fn is_partitioned(run: &Run) -> bool {
 }
 
 /// Stores a map that does not compress, at a new anchor.
-async fn store_map(client: &Client, bytes: u32, seed: u64) -> anyhow::Result<()> {
+/// Stores an anchor with a map of noise, and returns its id.
+pub(super) async fn store_map(client: &Client, bytes: u32, seed: u64) -> anyhow::Result<String> {
     let pose = Some(v1::Pose::on_earth(0.0, 0.0, 0.0));
     let created = client.create_anchor(v1::Anchor { pose, ..Default::default() }).await?;
     let id = created.anchor.context("a created anchor is returned")?.id;
@@ -90,10 +91,9 @@ async fn store_map(client: &Client, bytes: u32, seed: u64) -> anyhow::Result<()>
     StdRng::seed_from_u64(seed).fill_bytes(&mut content);
     let feature_map =
         Some(v1::FeatureMap { format: "chaos/noise".to_owned(), content: content.into() });
-    client
-        .set_feature_map(v1::SetFeatureMapRequest { id, feature_map, ..Default::default() })
-        .await?;
-    Ok(())
+    let request = v1::SetFeatureMapRequest { id: id.clone(), feature_map, ..Default::default() };
+    client.set_feature_map(request).await?;
+    Ok(id)
 }
 
 async fn lag_ms(admin: &AdminClient, region: &str) -> anyhow::Result<Option<u64>> {

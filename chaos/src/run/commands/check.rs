@@ -7,13 +7,14 @@ use std::time::Duration;
 use anchorhold_client::{AdminClient, Client, Reason, admin_v1};
 use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
+use rand::rngs::StdRng;
 use tokio::time::sleep;
 
 use super::accounts::NewAccounts;
 use super::failover::unused_id_in;
 use super::headroom::AcceptedLoss;
 use super::upgrade::is_drained;
-use super::{CALL_DEADLINE, catch_up, probe};
+use super::{CALL_DEADLINE, catch_up, full_disk, probe};
 use crate::events::EventKind;
 use crate::run::{Run, waits};
 use crate::scenario::Expectation;
@@ -30,6 +31,7 @@ pub(super) async fn run(
     expectation: &Expectation,
     accounts: &NewAccounts,
     accepted_loss: &mut Option<AcceptedLoss>,
+    rng: &mut StdRng,
     longest: Duration,
 ) -> anyhow::Result<()> {
     let checked = match expectation {
@@ -55,6 +57,9 @@ pub(super) async fn run(
             Some(loss) => return loss.check_rebuilt(run, longest).await,
             None => Err(anyhow::anyhow!("no `can_lose` has held before it")),
         },
+        Expectation::DeletesFreeSpace { node, release_ballast } => {
+            full_disk::check(run, node, *release_ballast, rng, longest).await
+        }
     };
     if let Err(error) = checked {
         let text = format!("in the check that {expectation}: {error:#}");

@@ -61,7 +61,7 @@ fn voters_of(shard: &admin_v1::Shard) -> impl Iterator<Item = &admin_v1::ShardRe
 }
 
 /// Repeats an attempt until it succeeds or the time is over.
-async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
+pub(super) async fn retry<T, F: Future<Output = anyhow::Result<T>>>(
     longest: Duration,
     attempt: impl Fn() -> F,
 ) -> anyhow::Result<T> {
