@@ -2,6 +2,7 @@
 
 mod derives;
 mod device;
+mod queries;
 mod rolling;
 mod sdk_0_1;
 mod two_parts;

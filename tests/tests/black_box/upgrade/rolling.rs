@@ -148,6 +148,7 @@ impl Upgrade {
 
             self.check_private_note(&endpoint, &own).await;
             self.check_digest(&own).await;
+            super::queries::check_new_spellings(terminal, &endpoint, &own).await;
             self.check_map(&endpoint).await;
             run("token create ann --known-ids --maps");
             run("anchor put --lat 5 --lon 6 --creator erin");
