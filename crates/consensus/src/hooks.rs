@@ -88,6 +88,8 @@ mutants! {
     MapNamedBeforeSync "map-named-before-sync";
     /// The scheduler takes a feature map to need twice its size on a disk, and headroom does not.
     MapCountedTwice "map-counted-twice";
+    /// A replica that has missed a split drops the rows that it has given away.
+    StaleCopyDropped "stale-copy-dropped";
 }
 
 impl Mutant {

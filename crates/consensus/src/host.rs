@@ -25,6 +25,7 @@ pub(crate) mod recovery;
 pub(crate) mod registry;
 pub(crate) mod reload;
 pub(crate) mod split;
+pub(crate) mod stale_copies;
 
 pub use crate::replica::listener::Listener;
 

@@ -67,6 +67,7 @@ pub use host::reload::Reload;
 pub use host::run_history::RunHistory;
 pub use host::run_log::RunLog;
 pub use host::split::{SplitDone, SplitError};
+pub use host::stale_copies::StaleCopies;
 pub use host::{BrokenReplica, CallHandler, Host, HostStart, NodeRegistration, founder};
 pub use log::fence::Fence;
 pub use read::{ReadLevel, ReadView};

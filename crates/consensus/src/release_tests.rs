@@ -11,7 +11,7 @@ use self::peer_messages::{Recording, from_hex};
 use crate::format::types::{Vote, log_id};
 use crate::format::wire::{self, AppendMessage, MessageKind};
 use crate::health::liveness::Delays;
-use crate::host::{failover, initial_snapshot, membership, recovery};
+use crate::host::{failover, initial_snapshot, membership, recovery, stale_copies};
 use crate::replica::{map_fetch, network};
 use crate::transport::CallKind;
 use crate::transport::call::PeerCall;
@@ -98,11 +98,26 @@ fn a_recorded_map_fetch_keeps_its_bytes() {
     assert_eq!(CallKind::FetchMap.number(), 15);
 }
 
+#[test]
+fn a_request_for_copies_and_its_answer_keep_their_bytes() {
+    let bytes = from_hex("0105010901");
+    let call: stale_copies::RangeCopiesCall = wire::decode("a sample", &bytes).unwrap();
+    assert_eq!((call.ranges[0].start.0, call.ranges[0].end.unwrap().0, call.verify), (5, 9, true));
+    assert_eq!(wire::encode(&call), bytes);
+    let bytes = from_hex("0104020501090101070401080103020006e80701");
+    let copies: <stale_copies::RangeCopiesCall as PeerCall>::Response =
+        wire::decode("a sample", &bytes).unwrap();
+    let copy = &copies[0];
+    assert_eq!((copy.node_id.0, copy.descriptor.epoch.version, copy.revision), (4, 3, 6));
+    assert_eq!((copy.shard_time.0, copy.is_stale), (1_000, true));
+    assert_eq!(wire::encode(&copies), bytes);
+}
+
 /// A new kind of call needs a sample in this file.
 #[test]
 fn only_recorded_kinds_of_calls_exist() {
     let numbers: Vec<u32> = (0..256).filter(|it| CallKind::from_number(*it).is_some()).collect();
-    assert_eq!(numbers, [1, 2, 3, 5, 7, 8, 9, 10, 11, 12, 14, 15]);
+    assert_eq!(numbers, [1, 2, 3, 5, 7, 8, 9, 10, 11, 12, 14, 15, 16]);
 }
 
 #[test]

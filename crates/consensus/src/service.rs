@@ -27,7 +27,7 @@ use crate::format::wire::{
     VoteMessage, WireError,
 };
 use crate::host::Host;
-use crate::host::{copy_check, failover, initial_snapshot, recovery};
+use crate::host::{copy_check, failover, initial_snapshot, recovery, stale_copies};
 use crate::replica::{Replica, map_fetch, read_quorum};
 use crate::transport::call::serve;
 use crate::transport::fencing::Permit;
@@ -405,6 +405,9 @@ async fn dispatch(
         CallKind::Recovery => serve(&content, |call| recovery::call::answer(host, call)).await,
         CallKind::Vitals => serve(&content, |VitalsCall| ready(host.fitness().vitals())).await,
         CallKind::FetchMap => map_fetch::answer(host.parts(), &content).await,
+        CallKind::RangeCopies => {
+            serve(&content, |call| ready(stale_copies::answer(host, &call))).await
+        }
         CallKind::PairLog => serve(&content, |call| ready(pair::answer(registry, call))).await,
     }
 }

@@ -16,7 +16,7 @@ use crate::transport::MESSAGE_BYTES_MAX;
 use crate::transport::receipt::WithReceipts;
 use crate::worker::{
     catalog_voters, election, health_check, leader_poll, lift_fence, log_compaction, map_collector,
-    map_repair, probe, replica_repair, shard_report,
+    map_repair, probe, replica_repair, shard_report, stale_copies,
 };
 
 impl Host {
@@ -68,6 +68,7 @@ impl Host {
         host.spawn_until_fenced(lift_fence::run);
         host.spawn(|host| host.open_forever());
         host.spawn_until_fenced(shard_report::keep);
+        host.spawn_until_fenced(stale_copies::run);
         host.spawn_until_fenced(move |host| copy_check::keep_registered(host, found));
         host.spawn_until_fenced(copy_check::look_back);
         Ok(host)

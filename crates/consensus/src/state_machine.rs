@@ -14,6 +14,7 @@ pub(crate) mod pending_merges;
 pub(crate) mod pending_splits;
 mod row_count;
 pub(crate) mod snapshot;
+pub(crate) mod stale_copy;
 pub(crate) mod throttle;
 pub(crate) mod view;
 

@@ -485,10 +485,12 @@ pub(crate) enum CallKind {
     PairLog,
     /// The content of a feature map. Needs format 7.
     FetchMap,
+    /// The node's copies of some keys. Needs format 9.
+    RangeCopies,
 }
 
 impl CallKind {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Server,
         Self::Catalog,
         Self::Vitals,
@@ -501,6 +503,7 @@ impl CallKind {
         Self::Recovery,
         Self::PairLog,
         Self::FetchMap,
+        Self::RangeCopies,
     ];
 
     pub(crate) fn number(self) -> u32 {
@@ -518,6 +521,7 @@ impl CallKind {
             Self::Recovery => 12,
             Self::PairLog => 14,
             Self::FetchMap => 15,
+            Self::RangeCopies => 16,
         }
     }
 

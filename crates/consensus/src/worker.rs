@@ -17,3 +17,4 @@ pub(crate) mod map_retention;
 pub(crate) mod probe;
 pub(crate) mod replica_repair;
 pub(crate) mod shard_report;
+pub(crate) mod stale_copies;

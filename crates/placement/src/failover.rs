@@ -10,6 +10,7 @@
 //! Not here: fencing the lost region, and forcing a membership (`consensus`).
 
 pub mod recovery;
+pub mod stale_copy;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,6 +7,8 @@
 //! Any node of the pair can run it. It stores no progress: each step is decided from fresh
 //! reports, so a failover that was interrupted anywhere is finished by running it again.
 //!
+//! A gap is filled from the newest stale copy of its keys (`stale_copies`), and starts empty without one.
+//!
 //! Invariant: nothing is forced unless every node of the pair that the failover does not name has
 //! stored the fence, and has reported in the same round.
 //!
@@ -23,15 +25,17 @@ use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogState, Failover, NodeRecord, NodeState,
 };
 use anchorhold_model::{KeyRange, NodeId, ShardDescriptor, ShardId};
+use anchorhold_placement::failover::stale_copy::RangeCopy;
 use anchorhold_placement::failover::{Action, FailoverView, Force, ShardsPlan, Survivor};
 use anchorhold_placement::{NodeView, PlacementConfig, Regions, place_shards};
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
 use super::Host;
 use super::force::Forcer;
 use super::recovery;
+use super::stale_copies::{RangeCopiesCall, StaleCopies};
 use crate::format::wire::WireError;
 use crate::seams::BoxFuture;
 use crate::transport::CallKind;
@@ -87,6 +91,8 @@ pub struct Inspection {
     pub failovers: BTreeMap<u16, Failover>,
     /// The nodes that did not answer, and why.
     pub silent: BTreeMap<NodeId, String>,
+    /// Their stale copies, and the replicas that would leave one.
+    pub copies: Vec<RangeCopy>,
 }
 
 /// What the node that runs a failover asks of another one, in this order.
@@ -147,7 +153,9 @@ pub(crate) async fn answer(host: &Host, call: FailoverCall) -> Result<FailoverRe
 impl Host {
     /// Asks nodes, of which this may be one, for their replicas. Changes nothing.
     pub async fn inspect_survivors(&self, nodes: &[NodeId]) -> Inspection {
-        inspect_fenced(self, nodes, None).await
+        let copies = StaleCopies(self).collect(nodes, KeyRange::FULL);
+        let (inspection, copies) = join(inspect_fenced(self, nodes, None), copies).await;
+        Inspection { copies, ..inspection }
     }
 
     /// Carries a failover out, or finishes it. Returns the shards of both regions' accounts, which
@@ -365,11 +373,45 @@ impl<'a> Run<'a> {
         if !is_confirmed {
             return Ok(None);
         }
+        let nodes = Vec::from_iter(reports.into_keys());
+        self.fill_gaps(&catalog, &nodes, ShardsPlan { owners, missing }).await.map(|()| None)
+    }
+
+    /// Creates shards for the keys without an owner: from their newest stale copies, or else empty.
+    async fn fill_gaps(
+        &mut self,
+        catalog: &CatalogState,
+        nodes: &[NodeId],
+        mut plan: ShardsPlan,
+    ) -> Result<(), TakeoverError> {
+        let call = RangeCopiesCall { ranges: plan.missing.clone(), verify: true };
+        let mut copies = Vec::new();
+        for (node, answer) in nodes.iter().zip(StaleCopies(self.host).ask_all(nodes, &call).await) {
+            copies.extend(answer.map_err(|reason| TakeoverError::Node { node: *node, reason })?);
+        }
+        let (copied, missing) = (plan.take_copied(&copies), plan.missing);
         if !missing.iter().all(|gap| self.may_empty.iter().any(|it| it.contains_range(gap))) {
             return Err(TakeoverError::Missing { ranges: missing.len() });
         }
-        self.found_missing(&catalog, missing).await?;
-        Ok(None)
+        // A new shard replaces only those that begin in its range, so the first keys come first.
+        let mut copied = copied.into_iter().peekable();
+        while let Some((range, copy)) =
+            copied.next_if(|(range, _)| missing.first().is_none_or(|gap| range.start < gap.start))
+        {
+            let (node, shard) = (copy.node_id, copy.descriptor.shard_id);
+            if !copy.is_stale {
+                self.left = format!(
+                    "node {node} has the newest copy of a key range, and has yet to catch up with {shard}"
+                );
+                return Ok(());
+            }
+            if !self.propose(CatalogCommand::FoundMissing { range, voters: vec![node] }).await {
+                return Ok(());
+            }
+        }
+        let next = copied.next().map(|(range, _)| range.start);
+        let before_next = missing.into_iter().filter(|gap| next.is_none_or(|key| gap.start < key));
+        self.found_missing(catalog, before_next.collect()).await
     }
 
     fn due_forces(&mut self, owners: Vec<(ShardDescriptor, Action)>) -> Vec<Force> {
@@ -445,12 +487,14 @@ impl<'a> Run<'a> {
         Err(TakeoverError::Timeout { left })
     }
 
-    /// Proposes a command that may be repeated. The next round shows whether it took effect.
-    async fn propose(&mut self, command: CatalogCommand) {
+    /// Proposes a command that may be repeated. Returns whether it is known to have taken effect; otherwise
+    /// the next round shows that.
+    async fn propose(&mut self, command: CatalogCommand) -> bool {
         match self.host.propose_catalog(command, PROPOSE_TIMEOUT).await {
             Ok(CatalogOutcome::Rejected(rejection)) => self.refusal = Some(rejection.to_string()),
-            Ok(_) => {}
+            Ok(_) => return true,
             Err(error) => tracing::debug!(%error, "the catalog did not take a failover's command"),
         }
+        false
     }
 }

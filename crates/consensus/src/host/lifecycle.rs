@@ -23,6 +23,7 @@ use futures::future::join_all;
 
 use super::Host;
 use super::full_disk::FullDisk;
+use super::stale_copies::StaleCopies;
 use crate::config::Identity;
 use crate::format::damaged;
 use crate::format::header::{Header, membership_of};
@@ -154,6 +155,7 @@ impl Host {
                     && self.card_of(&replica).is_left_out_by(replica.group(), descriptor)
                 {
                     // Also a frozen one: membership is fixed during a merge, so it has missed the thaw.
+                    StaleCopies(self).keep_before_removal(&replica, descriptor);
                     self.destroy(&replica, "its shard has removed it").await?;
                 }
             }
@@ -434,6 +436,7 @@ impl Host {
         if replica.state().is_frozen() {
             return Err("its keys are about to be another shard's".to_owned());
         }
+        StaleCopies(self).keep_before_removal(&replica, descriptor);
         let destroyed = self.destroy(&replica, "its shard has removed it").await;
         destroyed.map_err(|error| error.to_string())
     }
@@ -476,6 +479,9 @@ impl Host {
     ) -> Result<(), StateError> {
         let group = group_of(descriptor);
         let parts = self.parts();
+        let source = may_found.then(|| StaleCopies(self).source_of(descriptor)).flatten();
+        // A shard that begins with a stale copy has its members in its file.
+        let may_found = may_found && source.is_none();
         let card = Card {
             replica_id: replica_id.0,
             made_at: descriptor.epoch.conf_version,
@@ -486,9 +492,14 @@ impl Host {
         parts.seams.offload.blocking(|| {
             // A transfer to an earlier replica may have ended after that one was removed.
             parts.seams.snapshots.remove_group(group).map_err(damaged)?;
-            card.write(&parts.seams.snapshots, group)?;
-            write_founding_file(parts, group, Some(ShardState::new(descriptor.clone())))
+            card.write(&parts.seams.snapshots, group)
         })?;
+        if let Some(source) = source {
+            StaleCopies(self).restore(&source, descriptor).await?;
+        } else {
+            let state = Some(ShardState::new(descriptor.clone()));
+            parts.seams.offload.blocking(|| write_founding_file(parts, group, state))?;
+        }
         match self.open(group, replica_id, may_found).await {
             // It has begun, and goes on from its file.
             Err(StateError::NoSpace) => {

@@ -39,6 +39,7 @@ use crate::replica::stored_state::Standing;
 use crate::state_machine::Machine;
 use crate::state_machine::pending_merges::Errand;
 use crate::state_machine::pending_splits::group_of;
+use crate::state_machine::stale_copy;
 
 /// How often a node looks whether the source is open by now.
 const OPEN_POLL: Duration = Duration::from_millis(20);
@@ -398,7 +399,7 @@ pub(crate) async fn clear_up(host: &Host) -> Result<(), StateError> {
     let seams = &host.parts().seams;
     let all = seams.log.groups().into_iter().chain(seams.snapshots.groups());
     for group in all.collect::<BTreeSet<_>>() {
-        if host.is_orphan(&catalog, group) {
+        if !stale_copy::is_group(group) && host.is_orphan(&catalog, group) {
             host.forget_waiting(group);
             host.bury(group).await?;
             tracing::info!(shard = group.shard, "what was left of a merged shard is removed");

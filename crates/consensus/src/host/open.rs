@@ -20,6 +20,7 @@ use crate::replica::Replica;
 use crate::replica::stored_state::Standing;
 use crate::state_machine::pending_splits::{self, Birth};
 use crate::state_machine::snapshot::ROOM_PAUSE;
+use crate::state_machine::stale_copy;
 
 /// Why a replica without a snapshot is lost, and the remedy.
 const NO_SNAPSHOT: &str = "its snapshot file is missing from `snapshots` in the data directory. If the \
@@ -214,7 +215,7 @@ impl Host {
         let _opening = self.inner.opening.lock().await;
         let mut found = Vec::new();
         for group in [FullDisk(self).resume_removals()?, parts.seams.snapshots.groups()].concat() {
-            if group == CATALOG_GROUP {
+            if group == CATALOG_GROUP || stale_copy::is_group(group) {
                 continue;
             }
             let card = self.known_card(group);

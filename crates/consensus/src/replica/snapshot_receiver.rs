@@ -150,7 +150,7 @@ impl Replica {
                 }
                 None => (receiver, self.shared.maps.store.pins()),
             };
-        let own_vote = self.install_if_needed(vote, receiver).await?;
+        let own_vote = self.install_if_needed(vote, head.descriptor.as_ref(), receiver).await?;
         if own_vote == vote {
             // Otherwise another leader sends the same maps.
             self.shared.maps.incoming.lock().remove(&self.group);
@@ -184,6 +184,7 @@ impl Replica {
     async fn install_if_needed(
         &self,
         leader: Vote,
+        shard: Option<&ShardDescriptor>,
         receiver: SnapshotReceiver,
     ) -> Result<Vote, Status> {
         let internal = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
@@ -211,6 +212,11 @@ impl Replica {
         }
         if self.is_stopped() {
             return Err(Status::aborted("the replica has stopped"));
+        }
+        // Before the file gets its name: a start would load it, and drop those rows.
+        if let Some(shard) = shard {
+            let kept = self.keep_stale_copy(shard);
+            kept.map_err(|error| Status::unavailable(format!("no stale copy is kept: {error}")))?;
         }
         let file = offload.blocking(|| receiver.finish());
         let snapshot = file.map_err(|error| Status::data_loss(error.to_string()))?;

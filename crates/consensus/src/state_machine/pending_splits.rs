@@ -36,7 +36,7 @@ use crate::log::write::{finish, submit};
 
 /// Where every child's log begins: a position that no founded group's first entry has, so that a
 /// replica with nothing never looks equal.
-const FIRST: WireLogId = (5, 5);
+pub(crate) const FIRST: WireLogId = (5, 5);
 
 /// What a birth row says.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

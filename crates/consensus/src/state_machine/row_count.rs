@@ -84,6 +84,11 @@ impl RowCount {
         Ok(self.end <= self.cursor)
     }
 
+    /// Counts a row that is in no state.
+    pub(crate) fn add_row(&mut self, key: &[u8], value: &[u8]) -> Result<RowTotals, StateError> {
+        self.add(key, inline_bytes(Glance::Short(value)), true).map(|()| self.totals)
+    }
+
     pub(crate) fn is_complete(&self) -> bool {
         self.end <= self.cursor
     }

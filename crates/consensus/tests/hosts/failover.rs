@@ -1,5 +1,7 @@
 //! A region is lost and its pair takes over, from whatever its replicas had received.
 
+mod missed_split;
+
 use std::sync::Arc;
 use std::time::Duration;
 

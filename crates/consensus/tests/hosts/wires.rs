@@ -56,6 +56,13 @@ impl Wires {
         self.0.lock().cut.insert((from.to_owned(), to.to_owned()));
     }
 
+    /// Ends a [`Self::cut`].
+    pub(crate) fn restore(&self, from: &str, to: &str) {
+        let mut state = self.0.lock();
+        state.cut.remove(&(from.to_owned(), to.to_owned()));
+        state.held.drain(..).for_each(Waker::wake);
+    }
+
     /// No new connection from one node to the other comes about.
     pub(crate) fn refuse(&self, from: &str, to: &str) {
         self.0.lock().refused.insert((from.to_owned(), to.to_owned()));

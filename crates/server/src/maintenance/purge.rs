@@ -11,8 +11,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anchorhold_consensus::{FORMAT_4, LogPurge, MapPurge, MapRetention};
+use anchorhold_consensus::{FORMAT_4, LogPurge, MapPurge, MapRetention, StaleCopies};
 use anchorhold_model::Timestamp;
+use anchorhold_placement::failover::stale_copy::RangeCopy;
 use anchorhold_storage::{DiskState, StateError, replace_file};
 use metrics::gauge;
 
@@ -106,11 +107,13 @@ impl Purge {
     async fn round(&self, begun: Timestamp) -> Result<(), PurgeError> {
         let replayed = self.wait_for_replay().await;
         let failed = |error: StateError| PurgeError::Other(with_causes(&error));
+        let stale_copies = StaleCopies(&self.core.host).list();
         let maps = MapPurge::begin(&self.core.host).await.map_err(failed)?;
         let purged = tokio::time::timeout(LOGS_TIMEOUT, self.purge_logs()).await;
         purged.map_err(|_| PurgeError::Other("a shard's log could not be purged".to_owned()))??;
         self.rewrite_log().await?;
         self.renewal.compact().await?;
+        self.wait_for_removal(&stale_copies).await?;
         // Last, so that a map which is still in use keeps no other deleted data.
         let removed = tokio::time::timeout(MAPS_TIMEOUT, maps.finish(&self.core.host)).await;
         let in_use = "a backup, a transfer or a damaged replica keeps deleted feature maps";
@@ -133,6 +136,19 @@ impl Purge {
         };
         let reason = "a shard has not replayed its log since the start";
         tokio::time::timeout(REPLAY_TIMEOUT, replayed)
+            .await
+            .map_err(|_| PurgeError::Other(reason.to_owned()))
+    }
+
+    /// No delete reaches a stale copy.
+    async fn wait_for_removal(&self, copies: &[RangeCopy]) -> Result<(), PurgeError> {
+        let removed = async {
+            while StaleCopies(&self.core.host).list().iter().any(|copy| copies.contains(copy)) {
+                tokio::time::sleep(DISK_POLL_INTERVAL).await;
+            }
+        };
+        let reason = "it keeps a stale copy until its region has caught up with the pair";
+        tokio::time::timeout(MAPS_TIMEOUT, removed)
             .await
             .map_err(|_| PurgeError::Other(reason.to_owned()))
     }

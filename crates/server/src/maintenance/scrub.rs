@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{Exit, FORMAT_7, Replica, inspect};
+use anchorhold_consensus::{Exit, FORMAT_7, Replica, StaleCopies, inspect};
 use anchorhold_model::ShardId;
 use anchorhold_storage::log_store::GroupId;
 use metrics::{counter, gauge};
@@ -150,6 +150,11 @@ impl Scrub {
                 None => continue,
             };
             Self::note("snapshot");
+            if StaleCopies::has_group(group) {
+                damage.push(format!("{reason}; it was a stale copy, and is removed"));
+                StaleCopies(&self.core.host).remove_damaged();
+                continue;
+            }
             damage.push(format!("{reason}; a new one is made from the state"));
             self.renew_snapshot(group).await;
         }

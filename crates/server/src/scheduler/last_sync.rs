@@ -16,7 +16,7 @@ pub(crate) mod poll;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::Replica;
+use anchorhold_consensus::{Replica, StaleCopies};
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{NodeId, ShardId, Timestamp};
 use futures::future::join_all;
@@ -49,7 +49,8 @@ pub(crate) async fn collect_in(core: &Arc<Core>, catalog: &CatalogState, region:
     collect(core, &nodes).await
 }
 
-/// The last sync times of the replicas here that a failover could use, the catalog's included.
+/// The last sync times of the replicas and stale copies here that a failover could use, the catalog's
+/// included.
 pub(crate) fn report(core: &Core) -> Vec<ReplicaSync> {
     let offset_ms = core.host.config().clock_offset_ms_max;
     let confirmed = core.sync.confirmed.lock().clone();
@@ -59,14 +60,22 @@ pub(crate) fn report(core: &Core) -> Vec<ReplicaSync> {
         let stamp = if is_catalog { core.catalog().counters.time } else { state.shard_time };
         let is_usable = replica.has_begun() && !replica.is_stopped() && replica.fence().is_none();
         // The writes to a retired shard's keys go to the shards that replace it.
-        if !is_usable || state.retired {
+        if !is_usable || state.retired || !is_catalog && !replica.is_member() {
             return None;
         }
         let confirmed = confirmed.get(&(shard, replica.replica_id())).copied();
         let time = sync_time(stamp, confirmed, core.host.common_wall(), offset_ms);
         Some(ReplicaSync { shard, range: state.descriptor.range, time })
     };
-    all_replicas(core).filter_map(sync).collect()
+    // Read first, because a stale copy is written before its replica shrinks.
+    let replicas: Vec<ReplicaSync> = all_replicas(core).filter_map(sync).collect();
+    let stale = StaleCopies(&core.host).list().into_iter().map(|copy| ReplicaSync {
+        shard: copy.descriptor.shard_id,
+        range: copy.descriptor.range,
+        time: sync_time(copy.shard_time, None, core.host.common_wall(), offset_ms),
+    });
+    // A shard's last entry is what counts as the time of its replica.
+    stale.chain(replicas).collect()
 }
 
 fn all_replicas(core: &Core) -> impl Iterator<Item = Arc<Replica>> + use<> {

@@ -55,6 +55,7 @@ mod scrub;
 mod signals;
 mod slow_disk;
 mod splitting;
+mod stale_copies;
 mod stalled_clients;
 mod stock_clients;
 mod subjects;

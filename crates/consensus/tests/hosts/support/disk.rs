@@ -254,7 +254,7 @@ impl Disk {
     }
 
     /// The snapshot files as a start finds them. It removes what a running node has not finished.
-    pub(super) fn snapshots(&self) -> SnapshotStore {
+    pub(crate) fn snapshots(&self) -> SnapshotStore {
         SnapshotStore::open(Arc::new(self.files().clone()), Path::new(SNAPSHOT_DIR)).unwrap()
     }
 }

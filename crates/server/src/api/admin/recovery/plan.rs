@@ -52,10 +52,17 @@ impl Found<'_> {
         self.survey.details.retain(|node, _| reports.contains_key(node));
         let view = FailoverView { catalog: self.catalog, failover: &record, reports: &reports };
         let view = RecoveryView { view, details: &self.survey.details };
-        let plan = view.plan();
+        let mut plan = view.plan();
+        self.survey.inspection.copies.retain(|copy| reports.contains_key(&copy.node_id));
+        let copied = plan.shards.take_copied(&self.survey.inspection.copies);
         let mut catalog_time = self.catalog_time(view.view);
         let mut losses = self.forced(&plan, &record);
         losses.extend(plan.shards.missing.iter().flat_map(|gap| self.missing(view, *gap)));
+        let copied = copied.iter().flat_map(|(range, _)| self.missing(view, *range));
+        losses.extend(copied.map(|Loss { shard_id, range, .. }| {
+            let time = self.copies.range_time(range).unwrap_or_default().max(self.created(range));
+            Loss { shard_id, range, kept_until: Some(time), unusable_on: [].into() }
+        }));
         let is_needless = catalog_time.is_none() && losses.is_empty();
         if begun.is_none() && is_needless && self.unfinished().is_none() {
             return Err(impossible(

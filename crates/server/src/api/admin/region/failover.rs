@@ -141,7 +141,9 @@ impl Found<'_> {
             Failover { epoch, region: region.to_owned(), without, last_sync_time: now };
         let reports = &self.inspection.reports;
         let view = FailoverView { catalog: self.catalog, failover: &failover, reports };
-        let (catalog_action, shards) = (view.plan_catalog(), view.plan_shards());
+        let (catalog_action, mut shards) = (view.plan_catalog(), view.plan_shards());
+        let gaps = shards.missing.clone();
+        shards.take_copied(&self.inspection.copies);
         // Shards that were forced already have the times of the new history, and a node that is given
         // up now may have backed the recorded time alone: the earlier of the two holds.
         let recorded = begun.map(|begun| begun.last_sync_time);
@@ -154,7 +156,7 @@ impl Found<'_> {
             promised(is_catalog_forced.then(|| self.copies.catalog_time().unwrap_or_default()));
         let first_epoch = begun.map_or(epoch, |begun| begun.epoch);
         let (mut accounts, mut oldest) = (Vec::new(), catalog_time);
-        for account in self.taken_over(region, first_epoch, &shards) {
+        for account in self.taken_over(region, first_epoch, &shards, &gaps) {
             let mut summary = self.summary(account, &shards);
             summary.time = promised(summary.time);
             oldest = oldest.into_iter().chain(summary.time).min();
@@ -265,13 +267,20 @@ impl Found<'_> {
     }
 
     /// The accounts that the lost region served, wholly or in part, before the failover of `epoch`.
-    fn taken_over(&self, region: &str, epoch: u16, plan: &ShardsPlan) -> Vec<&AccountRecord> {
+    /// `gaps` are the keys without an owner, whether they have a stale copy or not.
+    fn taken_over(
+        &self,
+        region: &str,
+        epoch: u16,
+        plan: &ShardsPlan,
+        gaps: &[KeyRange],
+    ) -> Vec<&AccountRecord> {
         let is_forced = |(shard, action): &&(ShardDescriptor, Action)| {
             matches!(action, Action::Force(_)) || u32::from(epoch) <= shard.epoch.incarnation
         };
         let forced = plan.owners.iter().filter(is_forced).map(|(shard, _)| &shard.range);
         let touched: BTreeSet<AccountNumber> =
-            forced.chain(&plan.missing).map(|range| range.start.account()).collect();
+            forced.chain(gaps).map(|range| range.start.account()).collect();
         let is_taken = |account: &&AccountRecord| {
             let class = self.catalog.classes.get(&account.class);
             touched.contains(&account.account)

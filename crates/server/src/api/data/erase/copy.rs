@@ -3,13 +3,15 @@
 //! A failover keeps the longest log of each shard in the surviving region, and a replica applies only what
 //! its log has synced. So one replica in each region of the pair must have applied the deletes, and one
 //! catalog replica the block and the record. Positions are compared, and no clocks.
+//!
+//! No delete reaches a stale copy, so the account's stale copies must be gone too.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anchorhold_consensus::PeerTimeout;
+use anchorhold_consensus::{PeerTimeout, StaleCopies};
 use anchorhold_model::catalog::CatalogState;
-use anchorhold_model::{AccountNumber, Epoch, NodeId, ShardId};
+use anchorhold_model::{AccountNumber, Epoch, KeyRange, NodeId, ShardId};
 use anchorhold_proto::failure::METADATA_REGION;
 use anchorhold_proto::{Failure, Reason};
 
@@ -49,12 +51,14 @@ pub(super) async fn wait(call: &Call, shards: &[ErasedShard]) -> Result<(), Fail
         for region in &lagging {
             others.extend(nodes_in(&catalog, region).map(|node| node.node_id));
         }
+        let nodes = others.clone();
         others.retain(|node| *node != core.place.node);
         let timeout = PeerTimeout::capped(REPORT_TIMEOUT, until.remaining());
         let survey = core.poll_of(core.catalog(), others, timeout).await;
+        let stale = regions_with_stale_copies(call, &survey, nodes).await?;
         lagging.retain(|region| {
             let shards = if of_shards.contains(region) { shards } else { &[] };
-            !holds(&survey, region, catalog_index, shards)
+            stale.contains(region) || !holds(&survey, region, catalog_index, shards)
         });
         match lagging.first() {
             Some(region) if until.remaining() <= POLL_INTERVAL => return Err(not_copied(region)),
@@ -64,6 +68,20 @@ pub(super) async fn wait(call: &Call, shards: &[ErasedShard]) -> Result<(), Fail
         pause = COPY_TIMEOUT.min(pause * 2);
     }
     Ok(())
+}
+
+/// The regions in which one of these nodes has a stale copy of the account's keys. A silent node is not
+/// asked: it removes its copy when it returns.
+async fn regions_with_stale_copies(
+    call: &Call,
+    survey: &Poll,
+    mut nodes: Vec<NodeId>,
+) -> Result<BTreeSet<String>, Failure> {
+    nodes.retain(|node| survey.reports.contains_key(node));
+    let keys = KeyRange::of_account(call.account()?);
+    let copies = StaleCopies(&call.core.host).collect(&nodes, keys).await;
+    let stale = copies.iter().filter(|copy| copy.is_stale);
+    Ok(stale.filter_map(|copy| survey.region_of(copy.node_id)).map(str::to_owned).collect())
 }
 
 fn not_copied(region: &str) -> Failure {
