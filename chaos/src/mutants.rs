@@ -121,6 +121,13 @@ pub const MUTANTS: &[Mutant] = &[
         breaks: &[Invariant::FailoverCompletes, Invariant::NothingLost, Invariant::Linearizable],
     },
     Mutant {
+        name: "stale-copy-dropped",
+        text: "a replica that has missed a split drops the rows that it has given away",
+        scenario: "missed-split",
+        node: None,
+        breaks: &[Invariant::NothingLost, Invariant::MapsWhole],
+    },
+    Mutant {
         name: "force-before-fence",
         text: "a recovery forces memberships first, and stores the fence only when it is complete",
         scenario: "quorum-loss",

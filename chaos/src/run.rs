@@ -113,6 +113,8 @@ struct Run {
     workloads: Vec<RunningWorkload>,
     topology: Topology,
     directory: RunDirectory,
+    /// The highest last sync time of each account that was sampled, in milliseconds since 1970.
+    sync_times: parking_lot::Mutex<std::collections::BTreeMap<u32, u64>>,
     /// Goes after the nodes, also if the run is broken off.
     data: Data,
 }
@@ -257,7 +259,17 @@ async fn go(
     let clients = driver.clients().await?;
     let workloads = start_workloads(scenario, &clients, clock, directory, &mut rng).await?;
     let (topology, directory) = (scenario.topology.clone(), directory.clone());
-    let run = Run { driver, events: events.clone(), clock, workloads, topology, directory, data };
+    let sync_times = parking_lot::Mutex::default();
+    let run = Run {
+        driver,
+        events: events.clone(),
+        clock,
+        workloads,
+        topology,
+        directory,
+        sync_times,
+        data,
+    };
     let run = Arc::new(run);
     let pairs = scenario.commands().any(|kind| matches!(kind, CommandKind::Pair { .. }));
     let watch = Watch::start(&run, pairs, scenario.spared_node(), progress);

@@ -177,6 +177,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("two-regions-split-brain", include_str!("../scenarios/two-regions-split-brain.toml")),
     ("stale-region-returns", include_str!("../scenarios/stale-region-returns.toml")),
     ("lagging-copy", include_str!("../scenarios/lagging-copy.toml")),
+    ("missed-split", include_str!("../scenarios/missed-split.toml")),
     ("pinned-region-loss", include_str!("../scenarios/pinned-region-loss.toml")),
     ("region-heal", include_str!("../scenarios/region-heal.toml")),
     ("distant-regions", include_str!("../scenarios/distant-regions.toml")),

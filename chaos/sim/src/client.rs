@@ -3,6 +3,7 @@
 
 mod deposed_leader;
 mod large_maps;
+mod missed_split;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use tonic::{Request, Status};
 use crate::history::{ABSENT, Action, Operation};
 use crate::node::{ADMIN_KEY, client_address, zone};
 use crate::seams;
-use crate::sizes::{has_large_maps, is_directed};
+use crate::sizes::{has_large_maps, is_directed, is_paired};
 use crate::world::{NODES, Phase, World};
 
 /// Clients at work at once.
@@ -107,6 +108,13 @@ pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
     let key = found(&channels, world.sizes.shards).await;
     let clients =
         Arc::new(Clients { world: Arc::clone(&world), channels, key, left: Mutex::default() });
+    if is_paired(world.seed) {
+        let synced_us = missed_split::prepare(&clients).await?;
+        world.enter(Phase::Faults);
+        missed_split::run(&clients, synced_us).await?;
+        world.enter(Phase::Settled);
+        return Ok(());
+    }
     world.enter(Phase::Faults);
     if is_directed(world.seed) {
         deposed_leader::run(&clients).await?;

@@ -13,6 +13,7 @@ pub mod log_matching;
 pub mod old_routes;
 pub mod staleness;
 pub mod state_equality;
+pub mod synced_writes;
 
 use crate::history::History;
 

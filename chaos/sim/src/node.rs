@@ -12,10 +12,14 @@ use tokio::sync::Notify;
 
 use crate::disk::{SimStores, sync_forever};
 use crate::seams::{Inline, SimClock, SimDial, SimExit, SimListen};
-use crate::world::World;
+use crate::sizes::is_paired;
+use crate::world::{NODES, World};
 
 /// The operators' key of every simulated cluster.
 pub(crate) const ADMIN_KEY: &str = "aha_0123456789abcdef0123";
+/// The regions of a seed that has two.
+pub(crate) const HOME: &str = "north";
+pub(crate) const PAIR: &str = "south";
 const CLIENT_PORT: u16 = 6480;
 const PEER_PORT: u16 = 6481;
 
@@ -37,7 +41,13 @@ pub(crate) fn client_address(node: usize) -> String {
 fn config(world: &World, node: usize) -> NodeConfig {
     let any = |port| SocketAddr::new(IpAddr::from([0, 0, 0, 0]), port);
     let peer = |node| format!("{}:{PEER_PORT}", host(node));
+    let region = match (is_paired(world.seed), node < NODES) {
+        (false, _) => NodeConfig::default().region,
+        (true, true) => HOME.to_owned(),
+        (true, false) => PAIR.to_owned(),
+    };
     NodeConfig {
+        region,
         data_dir: world.sites[node].disk.directory.path().to_owned(),
         zone: zone(node),
         client_address: any(CLIENT_PORT),
@@ -106,7 +116,7 @@ pub(crate) async fn live(world: Arc<World>, node: usize) -> turmoil::Result {
     let random = world.random("moves", start * 16 + node as u64);
     if crate::sizes::is_directed(world.seed) {
         crate::moves::follow_orders(&world, node, &running.core().host).await;
-    } else {
+    } else if !is_paired(world.seed) {
         crate::moves::run(Arc::clone(&world), running.core().host.clone(), random).await;
     }
     std::future::pending::<()>().await;

@@ -3,6 +3,7 @@
 mod recovery;
 mod gray;
 mod lost_disk;
+mod missed_split;
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
@@ -26,7 +27,7 @@ use crate::disk::Disk;
 use crate::faults::{self, Change, GrayFault, Host, LinkState, Links, Plan};
 use crate::invariants::leader_completeness::Seen;
 use crate::invariants::{self, key_coverage, liveness, staleness};
-use crate::sizes::{SHARDS_FEW, Sizes, is_directed};
+use crate::sizes::{SHARDS_FEW, Sizes, is_directed, is_paired};
 use crate::trace::Trace;
 use crate::world::{NODES, Phase, Site, World};
 use crate::{client, node};
@@ -194,7 +195,9 @@ fn make_world(seed: u64, options: Options) -> Arc<World> {
         starts: AtomicU64::new(0),
         order: Mutex::default(),
     };
-    let sites = (0..NODES + usize::from(is_directed(seed))).map(site).collect();
+    let sites = (0..NODES + usize::from(is_directed(seed)) + NODES * usize::from(is_paired(seed)))
+        .map(site)
+        .collect();
     let sizes = Sizes::draw(seed, &mut random);
     let world = World::new(seed, options.mutant, sizes, sites, Trace::new(options.prints_events));
     let mut random = world.random("disks", 0);
@@ -233,7 +236,7 @@ impl Run {
             sim.host(node::host(number), move || node::live(Arc::clone(&world), number));
         }
         sim.client(CLIENTS, client::live(Arc::clone(&world)));
-        let mut plan = if is_directed(world.seed) {
+        let mut plan = if is_directed(world.seed) || is_paired(world.seed) {
             Plan::new()
         } else {
             faults::plan(&mut random, FAULTS_LAST)
@@ -250,6 +253,9 @@ impl Run {
         if is_directed(self.world.seed) {
             self.until(Phase::Settled, "the directed schedule", liveness::ANSWERED_WITHIN)?;
             return invariants::judge_history(&self.world.history.lock());
+        }
+        if is_paired(self.world.seed) {
+            return self.lose_home_region();
         }
         let begun = self.world.now();
         while self.done < self.plan.len() || self.world.now() < begun + FAULTS_LAST {

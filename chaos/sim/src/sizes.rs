@@ -21,6 +21,11 @@ pub(crate) fn is_directed(seed: u64) -> bool {
     seed % 50 == 43
 }
 
+/// Whether a seed has a paired region, and runs `run::missed_split` in place of random faults.
+pub(crate) fn is_paired(seed: u64) -> bool {
+    seed % 25 == 13
+}
+
 /// Whether a seed's clients end by storing `client::large_maps`.
 pub(crate) fn has_large_maps(seed: u64) -> bool {
     seed % 10 == 5
@@ -46,6 +51,7 @@ fn one_of<T: Copy>(random: &mut StdRng, values: &[T]) -> T {
 impl Sizes {
     pub(crate) fn draw(seed: u64, random: &mut StdRng) -> Self {
         let map_bytes_max = one_of(random, &[3_200, 3_200, 20_000, 100_000]);
+        let map_bytes_max = if is_paired(seed) { 40_000 } else { map_bytes_max };
         // Small, so that segments are filled, left behind and written again within seconds. In some runs
         // the largest maps need a segment of their own.
         let segment_bytes = one_of(random, &[32 << 10, 32 << 10, 128 << 10]);
@@ -70,9 +76,16 @@ impl Sizes {
             snapshot_log_bytes: one_of(random, &[16 << 10, consensus.snapshot_log_bytes]),
             ..consensus
         };
+        // A second of maps makes a log too long to wait for the pair.
+        let (snapshot_log_bytes, shard_log_bytes_max) = (128 << 10, 512 << 10);
+        let consensus = if is_paired(seed) {
+            ConsensusConfig { snapshot_log_bytes, shard_log_bytes_max, ..consensus }
+        } else {
+            consensus
+        };
         let has_many = seed % MANY_SHARDS_EVERY == MANY_SHARDS_EVERY - 1;
         let shards = if has_many { SHARDS_MANY } else { SHARDS_FEW };
-        let shards = if is_directed(seed) { 1 } else { shards };
+        let shards = if is_directed(seed) || is_paired(seed) { 1 } else { shards };
         let service_time = Duration::from_micros(one_of(random, &[20, 100, 400]));
         Self { shards, service_time, map_bytes_max, log, consensus }
     }

@@ -17,6 +17,8 @@ const SEEDS: u64 = 2;
 const SEEDS_LONG: u64 = 98;
 /// A seed that runs the directed schedule.
 const DEPOSED_LEADER: u64 = 43;
+/// A seed with a paired region.
+const MISSED_SPLIT: u64 = 13;
 
 fn is_long() -> bool {
     std::env::var_os("ANCHORHOLD_LONG").is_some()
@@ -83,6 +85,12 @@ fn a_deposed_leader_and_its_learner_serve_no_stale_read() {
     let summary = run(DEPOSED_LEADER, Options::default());
     let summary = summary.unwrap_or_else(|failure| panic!("{failure}"));
     assert!(10 <= summary.operations && 10 <= summary.term_requests, "{summary:?}");
+}
+
+#[test]
+#[ignore = "slow: simulates two regions"]
+fn a_pair_that_has_missed_splits_fails_over_with_every_synced_write() {
+    survive(MISSED_SPLIT..MISSED_SPLIT + 1);
 }
 
 #[test]
@@ -163,7 +171,8 @@ fn find_mutants(rare: bool) {
             // openraft finds no membership in the response to its change.
             Mutant::MembershipPlaceholder => (53, &["src/raft/api/management.rs"]),
             Mutant::MapCountedTwice => (165, &["a loss that headroom accepted"]),
-            // The simulation has one region; the host tests of `consensus` find these.
+            Mutant::StaleCopyDropped => (MISSED_SPLIT, &["synced write"]),
+            // The simulation has no third region, and its learners lag alike; the host tests of `consensus` find these.
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
             // The simulation runs one release.
             Mutant::StampAtStart => (0, &[]),

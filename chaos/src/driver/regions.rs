@@ -55,7 +55,7 @@ impl ProcessDriver {
     pub(crate) async fn regions(&self, turn: usize) -> Option<admin_v1::ListRegionsResponse> {
         let members = self.members();
         let admin = self.admins.get(&members.get(turn % members.len().max(1))?.name)?;
-        admin.list_regions(admin_v1::ListRegionsRequest::default()).await.ok()
+        admin.list_regions(admin_v1::ListRegionsRequest { with_accounts: true }).await.ok()
     }
 
     /// How many snapshots all nodes have received since the run began, by their logs.

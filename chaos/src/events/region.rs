@@ -102,7 +102,7 @@ pub struct FailoverEvent {
     pub accounts: Vec<AccountPromise>,
 }
 
-/// The latest last sync time that the plan or the result of a failover reported for an account.
+/// The latest last sync time that was reported for an account, before a failover or by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountPromise {
     /// The account's number.

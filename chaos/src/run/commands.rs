@@ -110,13 +110,14 @@ impl Commands {
             CommandKind::Switchover { region, to, detach } => {
                 switch_over(run, region, to, detach, longest).await?;
             }
-            CommandKind::Failover { region, kill_within_ms } => {
+            CommandKind::Failover { region, kill_within_ms, allow_missing } => {
                 let kill_after = kill_within_ms.map(|ms| self.rng.random_range(ms / 4..=ms));
                 let kill_after = kill_after.map(Duration::from_millis);
                 let first = self.rng.random::<u8>().into();
                 self.is_failing_over = true;
                 self.aliases.iter_mut().for_each(AliasAccount::stop);
-                let done = failover::run(run, &region, first, kill_after, longest).await?;
+                let done =
+                    failover::run(run, &region, allow_missing, first, kill_after, longest).await?;
                 (self.last_failover, self.is_failing_over) = (Some(done), false);
             }
             CommandKind::Recover { interrupt } => {

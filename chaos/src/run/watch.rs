@@ -151,9 +151,14 @@ async fn resources(run: &Run, node: &str) -> Option<Resources> {
     })
 }
 
-/// The largest lag of a region's copy, as one node reports it.
+/// The largest lag of a region's copy, as one node reports it. Notes the accounts' last sync times.
 async fn sync_lag_ms(run: &Run, turn: usize) -> Option<u64> {
     let listed = run.driver.regions(turn).await?;
+    for sync in &listed.accounts {
+        let mut times = run.sync_times.lock();
+        let highest = times.entry(sync.account).or_default();
+        *highest = sync.last_sync_time.map_or(0, waits::unix_ms).max(*highest);
+    }
     listed.regions.iter().filter_map(|region| waits::lag_ms(&listed, region)).max()
 }
 

@@ -57,6 +57,9 @@ pub enum CommandKind {
         region: String,
         /// Kills and restarts the node that runs it, at a random time up to this many milliseconds.
         kill_within_ms: Option<u64>,
+        /// `--allow-missing`. Keys that start empty lose their writes, which the checkers judge as any loss.
+        #[serde(default)]
+        allow_missing: bool,
     },
     /// `cluster recover` without the nodes that are down: the plan, then `--apply` until it is complete.
     Recover {

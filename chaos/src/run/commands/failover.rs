@@ -30,13 +30,16 @@ struct Pair<'a> {
 pub(super) async fn run(
     run: &Run,
     region: &str,
+    allow_missing: bool,
     first: usize,
     kill_after: Option<Duration>,
     longest: Duration,
 ) -> anyhow::Result<FailoverEvent> {
     let mut pair = Pair::of(run, region, first, longest).await?;
     let plan = pair.until_done(&request(region, false)).await.context("the plan")?.0;
-    let (apply, asked_ns) = (request(region, true), run.clock.now_ns());
+    let apply = FailOverRegionRequest { allow_missing, ..request(region, true) };
+    // Read now: later samples may be of the new history.
+    let (sampled, asked_ns) = (run.sync_times.lock().clone(), run.clock.now_ns());
     let killed = match kill_after {
         Some(after) => pair.interrupt(&apply, after).await?,
         None => None,
@@ -56,7 +59,7 @@ pub(super) async fn run(
         attempts: attempts + u32::from(killed.is_some()),
         killed,
         removed_node_ids: done.removed_node_ids.clone(),
-        accounts: promises(&[&plan, done], run_start_unix_ns(run)),
+        accounts: promises(&[&plan, done], &sampled, run_start_unix_ns(run)),
     };
     let lost = run.driver.nodes().iter().filter(|node| node.region == region);
     run.driver.set_removed(&lost.map(|node| node.name.clone()).collect::<Vec<_>>());
@@ -168,12 +171,19 @@ pub(super) fn run_start_unix_ns(run: &Run) -> u64 {
     nanoseconds(now).saturating_sub(run.clock.now_ns())
 }
 
-/// Every reported time is a promise, so the latest one of an account counts.
-fn promises(answers: &[&FailOverRegionResponse], start_unix_ns: u64) -> Vec<AccountPromise> {
+/// Every reported time is a promise, so the latest one of an account counts, also if it was `sampled` long
+/// before the failover.
+fn promises(
+    answers: &[&FailOverRegionResponse],
+    sampled: &BTreeMap<u32, u64>,
+    start_unix_ns: u64,
+) -> Vec<AccountPromise> {
     let mut latest = BTreeMap::<u32, u64>::new();
     for sync in answers.iter().flat_map(|answer| &answer.accounts) {
         if let Some(time) = sync.last_sync_time {
-            let known = latest.entry(sync.account).or_default();
+            let known = latest
+                .entry(sync.account)
+                .or_insert(sampled.get(&sync.account).copied().unwrap_or(0));
             *known = waits::unix_ms(time).max(*known);
         }
     }
@@ -236,6 +246,8 @@ mod tests {
         let (plan, done) = (answer(&[(1, Some(107)), (2, None)]), answer(&[(1, Some(105))]));
         let promise =
             AccountPromise { account: 1, last_sync_unix_ms: 107_000, last_sync_ns: 7_000_000_000 };
-        assert_eq!(promises(&[&plan, &done], 100_000_000_000), [promise]);
+        assert_eq!(promises(&[&plan, &done], &BTreeMap::new(), 100_000_000_000), [promise]);
+        let sampled = BTreeMap::from([(1, 107_000), (3, 109_000)]);
+        assert_eq!(promises(&[&done], &sampled, 100_000_000_000), [promise]);
     }
 }
