@@ -163,6 +163,7 @@ struct Inner {
     clearing: Mutex<BTreeMap<ShardId, KeyRange>>,
     /// Held while a replica is opened: its range is judged and taken in one step.
     opening: tokio::sync::Mutex<()>,
+    verified_copies: stale_copies::Verified,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// Held while replicas come or go.
     changing: tokio::sync::Mutex<()>,
@@ -234,6 +235,7 @@ impl Host {
                 broken: Mutex::default(),
                 clearing: Mutex::default(),
                 opening: tokio::sync::Mutex::default(),
+                verified_copies: Mutex::default(),
                 tasks: Mutex::default(),
                 changing: tokio::sync::Mutex::default(),
             }),

@@ -104,10 +104,10 @@ fn a_request_for_copies_and_its_answer_keep_their_bytes() {
     let call: stale_copies::RangeCopiesCall = wire::decode("a sample", &bytes).unwrap();
     assert_eq!((call.ranges[0].start.0, call.ranges[0].end.unwrap().0, call.verify), (5, 9, true));
     assert_eq!(wire::encode(&call), bytes);
-    let bytes = from_hex("0104020501090101070401080103020006e80701");
+    let bytes = from_hex("000104020501090101070401080103020006e80701");
     let copies: <stale_copies::RangeCopiesCall as PeerCall>::Response =
         wire::decode("a sample", &bytes).unwrap();
-    let copy = &copies[0];
+    let copy = &copies.as_ref().unwrap()[0];
     assert_eq!((copy.node_id.0, copy.descriptor.epoch.version, copy.revision), (4, 3, 6));
     assert_eq!((copy.shard_time.0, copy.is_stale), (1_000, true));
     assert_eq!(wire::encode(&copies), bytes);

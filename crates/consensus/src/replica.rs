@@ -19,7 +19,7 @@ mod read_barrier;
 mod read_index;
 pub(crate) mod read_quorum;
 mod snapshot_receiver;
-mod stale_copy;
+pub(crate) mod stale_copy;
 pub(crate) mod status;
 pub(crate) mod stored_state;
 mod transfer_leader;

@@ -155,7 +155,7 @@ impl Host {
     pub async fn inspect_survivors(&self, nodes: &[NodeId]) -> Inspection {
         let copies = StaleCopies(self).collect(nodes, KeyRange::FULL);
         let (inspection, copies) = join(inspect_fenced(self, nodes, None), copies).await;
-        Inspection { copies, ..inspection }
+        Inspection { copies: copies.into_iter().flatten().flatten().collect(), ..inspection }
     }
 
     /// Carries a failover out, or finishes it. Returns the shards of both regions' accounts, which
@@ -231,8 +231,8 @@ pub(super) struct Run<'a> {
     failover: Failover,
     /// Keys that may start empty if no copy of them survives.
     may_empty: Vec<KeyRange>,
-    /// The keys that had no copy in the last round.
-    last_missing: Vec<KeyRange>,
+    /// The keys that had no owner in the last round, and the copies of them that the nodes listed then.
+    last_gaps: Option<(Vec<KeyRange>, Vec<RangeCopy>)>,
     /// When each shard was first planned to be forced, on the monotonic clock.
     first_planned: BTreeMap<ShardId, Duration>,
     /// What is left to do, for the error if time runs out.
@@ -248,7 +248,7 @@ impl<'a> Run<'a> {
             host,
             failover,
             may_empty,
-            last_missing: Vec::new(),
+            last_gaps: None,
             first_planned: BTreeMap::new(),
             left: "the lost nodes are not fenced yet".to_owned(),
             refusal: None,
@@ -347,8 +347,9 @@ impl<'a> Run<'a> {
             view.plan_shards()
         };
         let ShardsPlan { owners, missing } = plan;
-        // Reports are not taken at one instant: a split in a shard that serves can look like a gap.
-        let is_confirmed = std::mem::replace(&mut self.last_missing, missing.clone()) == missing;
+        // Reports are not taken at one instant: a split in a shard that serves can look like a gap. And a
+        // replica may apply a split while the copies are listed.
+        let confirmed = self.last_gaps.take().filter(|(gaps, _)| *gaps == missing);
         let is_indexed = |shard: &ShardDescriptor| {
             let known = catalog.shard_of(shard.range.start);
             known.is_some_and(|known| {
@@ -370,26 +371,28 @@ impl<'a> Run<'a> {
             return Ok(Some(owners.into_iter().map(|(shard, _)| shard).collect()));
         }
         self.left = format!("{} key ranges without a copy have no shard yet", missing.len());
-        if !is_confirmed {
+        if let Some((_, copies)) = confirmed {
+            self.fill_gaps(&catalog, &copies, ShardsPlan { owners, missing }).await?;
             return Ok(None);
         }
         let nodes = Vec::from_iter(reports.into_keys());
-        self.fill_gaps(&catalog, &nodes, ShardsPlan { owners, missing }).await.map(|()| None)
+        let (call, mut copies) = (RangeCopiesCall { ranges: missing, verify: true }, Vec::new());
+        for (node, answer) in nodes.iter().zip(StaleCopies(self.host).ask_all(&nodes, &call).await)
+        {
+            copies.extend(answer.map_err(|reason| TakeoverError::Node { node: *node, reason })?);
+        }
+        self.last_gaps = Some((call.ranges, copies));
+        Ok(None)
     }
 
     /// Creates shards for the keys without an owner: from their newest stale copies, or else empty.
     async fn fill_gaps(
         &mut self,
         catalog: &CatalogState,
-        nodes: &[NodeId],
+        copies: &[RangeCopy],
         mut plan: ShardsPlan,
     ) -> Result<(), TakeoverError> {
-        let call = RangeCopiesCall { ranges: plan.missing.clone(), verify: true };
-        let mut copies = Vec::new();
-        for (node, answer) in nodes.iter().zip(StaleCopies(self.host).ask_all(nodes, &call).await) {
-            copies.extend(answer.map_err(|reason| TakeoverError::Node { node: *node, reason })?);
-        }
-        let (copied, missing) = (plan.take_copied(&copies), plan.missing);
+        let (copied, missing) = (plan.take_copied(copies), plan.missing);
         if !missing.iter().all(|gap| self.may_empty.iter().any(|it| it.contains_range(gap))) {
             return Err(TakeoverError::Missing { ranges: missing.len() });
         }

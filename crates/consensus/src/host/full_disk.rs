@@ -25,6 +25,7 @@ use crate::format::keys::{self, Place};
 use crate::format::protocol::FORMAT_9;
 use crate::format::{damaged, wire};
 use crate::state_machine::pending_splits::group_of;
+use crate::state_machine::stale_copy;
 
 /// The ways to free space on a node whose disk is full.
 #[derive(Clone, Copy)]
@@ -75,7 +76,8 @@ impl FullDisk<'_> {
     /// Finds the replicas that an earlier process left between steps 3 and 5, and repeats step 4.
     pub(super) fn resume_removals(self) -> Result<Vec<GroupId>, StateError> {
         let (host, seams) = (self.0, &self.0.parts().seams);
-        let filed = BTreeSet::from_iter(seams.snapshots.groups().iter().map(|it| it.shard));
+        let filed = seams.snapshots.groups().into_iter().filter(|it| !stale_copy::is_group(*it));
+        let filed = BTreeSet::from_iter(filed.map(|group| group.shard));
         let (mut shards, (start, end)) = (Vec::new(), keys::replicas());
         seams.state.skim(&start[..]..&end[..], &mut |key, _| {
             if let Some(Place::Header(shard)) = keys::place(key) {

@@ -155,7 +155,7 @@ impl Host {
                     && self.card_of(&replica).is_left_out_by(replica.group(), descriptor)
                 {
                     // Also a frozen one: membership is fixed during a merge, so it has missed the thaw.
-                    StaleCopies(self).keep_before_removal(&replica, descriptor);
+                    StaleCopies(self).keep_before_removal(&replica, descriptor).await;
                     self.destroy(&replica, "its shard has removed it").await?;
                 }
             }
@@ -169,6 +169,7 @@ impl Host {
                 // Thousands take a while: whoever else changes replicas does not wait for them all.
                 self.wait_for_leaders(&mut looks_left).await;
                 let _changing = self.inner.changing.lock().await;
+                self.destroy_empty_superseded(descriptor).await?;
                 let _opening = self.inner.opening.lock().await;
                 let is_removed =
                     self.catalog().borrow().removed_shards.contains(&descriptor.shard_id);
@@ -184,6 +185,21 @@ impl Host {
                 let _changing = self.inner.changing.lock().await;
                 let _opening = self.inner.opening.lock().await;
                 self.give_up_without_beginning(descriptor, own.replica_id)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the empty replicas whose keys a failover has given to a new shard. The catalog may never have
+    /// heard of theirs.
+    async fn destroy_empty_superseded(&self, by: &ShardDescriptor) -> Result<(), StateError> {
+        // Only the shard of a failover supersedes another one at its first version.
+        if by.epoch.incarnation == Epoch::FIRST.incarnation {
+            return Ok(());
+        }
+        for replica in self.replicas() {
+            if !replica.has_begun() && by.supersedes(&replica.state().descriptor) {
+                self.destroy(&replica, "a failover has replaced its shard").await?;
             }
         }
         Ok(())
@@ -436,7 +452,7 @@ impl Host {
         if replica.state().is_frozen() {
             return Err("its keys are about to be another shard's".to_owned());
         }
-        StaleCopies(self).keep_before_removal(&replica, descriptor);
+        StaleCopies(self).keep_before_removal(&replica, descriptor).await;
         let destroyed = self.destroy(&replica, "its shard has removed it").await;
         destroyed.map_err(|error| error.to_string())
     }
@@ -479,7 +495,7 @@ impl Host {
     ) -> Result<(), StateError> {
         let group = group_of(descriptor);
         let parts = self.parts();
-        let source = may_found.then(|| StaleCopies(self).source_of(descriptor)).flatten();
+        let source = if may_found { StaleCopies(self).source_of(descriptor)? } else { None };
         // A shard that begins with a stale copy has its members in its file.
         let may_found = may_found && source.is_none();
         let card = Card {

@@ -6,18 +6,23 @@
 //!
 //! Not here: the files (`state_machine::stale_copy`), which copy is used (`placement::failover`).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anchorhold_model::{KeyRange, NodeId, ShardDescriptor, ShardState};
 use anchorhold_placement::failover::stale_copy::RangeCopy;
+use anchorhold_storage::snapshot::SnapshotDigest;
 use anchorhold_storage::{DiskState, GroupId, HardState, LogWrite, StateError};
 use futures::future::join_all;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Host;
+use crate::format::damaged;
 use crate::format::protocol::FORMAT_9;
 use crate::log::write;
 use crate::replica::Replica;
+use crate::replica::stale_copy::KeepError;
 use crate::seams::BoxFuture;
 use crate::state_machine::pending_splits::{FIRST, group_of};
 use crate::state_machine::stale_copy::{self, StaleCopy};
@@ -28,12 +33,18 @@ use crate::transport::call::PeerCall;
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same if it reads its files first.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before a replica that is still applying entries is copied again.
+const APPLY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The stale copies that a failover has read and found intact. It reads each once, so that a run which times
+/// out leaves less for the next.
+pub(super) type Verified = Mutex<BTreeSet<SnapshotDigest>>;
 
 /// Asks a node for its copies of some keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RangeCopiesCall {
     pub(crate) ranges: Vec<KeyRange>,
-    /// Whether it first removes its damaged stale copies.
+    /// Whether it first reads those stale copies, and removes the damaged ones.
     pub(crate) verify: bool,
 }
 
@@ -41,22 +52,22 @@ impl PeerCall for RangeCopiesCall {
     const KIND: CallKind = CallKind::RangeCopies;
     const REQUEST_NAME: &'static str = "a request for copies";
     const RESPONSE_NAME: &'static str = "a list of copies";
-    type Response = Vec<RangeCopy>;
+    type Response = Result<Vec<RangeCopy>, String>;
 }
 
 /// Lists the stale copies here, and the replicas that would leave one, that have some of the keys.
-pub(crate) fn answer(host: &Host, call: &RangeCopiesCall) -> Vec<RangeCopy> {
+pub(crate) fn answer(host: &Host, call: &RangeCopiesCall) -> Result<Vec<RangeCopy>, String> {
     let own = StaleCopies(host);
-    if call.verify {
-        own.remove_damaged();
-    }
+    let is_wanted =
+        |copy: &RangeCopy| call.ranges.iter().any(|range| range.overlaps(&copy.descriptor.range));
     // The replicas first: a stale copy is written before its replica shrinks.
     let mut replicas = host.replicas();
     replicas.retain(|it| it.is_member() && !it.is_stopped() && it.may_leave_stale_copy());
     let mut copies = Vec::from_iter(replicas.iter().map(|it| own.describe(&it.state(), false)));
-    copies.extend(own.list());
-    copies.retain(|copy| call.ranges.iter().any(|range| range.overlaps(&copy.descriptor.range)));
-    copies
+    copies.retain(is_wanted);
+    let files = own.select(&is_wanted, call.verify).map_err(|error| error.to_string())?;
+    copies.extend(files.into_iter().map(|(_, copy)| copy));
+    Ok(copies)
 }
 
 /// The stale copies of a node.
@@ -69,18 +80,22 @@ impl<'a> StaleCopies<'a> {
         stale_copy::is_group(group)
     }
 
-    /// Those on this node.
+    /// Those on this node; none while one of them cannot be read.
     pub fn list(self) -> Vec<RangeCopy> {
         self.files().into_iter().map(|(_, copy)| copy).collect()
     }
 
-    /// Asks nodes, of which this may be one, for their stale copies and replicas of a range. Silent nodes
-    /// count as holding none.
+    /// Asks nodes, of which this may be one, for their stale copies and replicas of a range. Gives `None` for a
+    /// node that does not answer.
     #[inline(never)]
-    pub fn collect(self, nodes: &'a [NodeId], range: KeyRange) -> BoxFuture<'a, Vec<RangeCopy>> {
+    pub fn collect(
+        self,
+        nodes: &'a [NodeId],
+        range: KeyRange,
+    ) -> BoxFuture<'a, Vec<Option<Vec<RangeCopy>>>> {
         Box::pin(async move {
             let call = RangeCopiesCall { ranges: vec![range], verify: false };
-            self.ask_all(nodes, &call).await.into_iter().flatten().flatten().collect()
+            self.ask_all(nodes, &call).await.into_iter().map(Result::ok).collect()
         })
     }
 
@@ -95,9 +110,9 @@ impl<'a> StaleCopies<'a> {
         let ask = |node: NodeId| async move {
             if node == host.identity().node_id || !host.protocol().has_format(FORMAT_9) {
                 // Before that format this is empty, as it would be on any node.
-                return Ok(answer(host, call));
+                return answer(host, call);
             }
-            host.peers().ask(node, call, timeout).await.map_err(|error| error.to_string())
+            host.peers().ask(node, call, timeout).await.map_err(|error| error.to_string())?
         };
         join_all(nodes.iter().copied().map(ask)).await
     }
@@ -105,17 +120,25 @@ impl<'a> StaleCopies<'a> {
     /// Reads the files, and removes the damaged ones. Nothing can repair them, and they must not count as
     /// copies.
     pub fn remove_damaged(self) {
+        // The next check meets any other error again.
+        self.groups().into_iter().for_each(|group| drop(self.verify(group)));
+    }
+
+    /// Reads a file, and removes it if it is damaged. Returns whether it is intact.
+    fn verify(self, group: GroupId) -> Result<bool, StateError> {
         let seams = &self.0.parts().seams;
-        for group in self.groups() {
-            let read = seams.offload.blocking(|| {
-                let file = seams.snapshots.latest(group)?;
-                file.map(|file| seams.snapshots.verify(&file.path)).transpose()
-            });
-            if read.map_or_else(|error| error.is_damage(), |file| file.is_none()) {
-                tracing::error!(shard = group.shard, "removing a damaged stale copy");
-                self.remove(group);
-            }
+        let read = seams.offload.blocking(|| {
+            let file = seams.snapshots.latest(group)?;
+            file.map(|file| seams.snapshots.verify(&file.path)).transpose()
+        });
+        match read {
+            Ok(Some(_)) => return Ok(true),
+            Err(error) if !error.is_damage() => return Err(damaged(error)),
+            Ok(None) | Err(_) => {}
         }
+        tracing::error!(shard = group.shard, "removing a damaged stale copy");
+        self.remove(group);
+        Ok(false)
     }
 
     /// Removes a stale copy. If that fails, the next attempt finds it again.
@@ -126,21 +149,44 @@ impl<'a> StaleCopies<'a> {
         }
     }
 
-    /// Those on this node, each with the group of its file.
-    pub(crate) fn files(self) -> Vec<(GroupId, RangeCopy)> {
-        let describe = |group| Some((group, self.describe(&self.open(group)?.state, true)));
-        self.groups().into_iter().filter_map(describe).collect()
+    /// As [`Self::list`], each with its file.
+    pub(crate) fn files(self) -> Vec<(StaleCopy, RangeCopy)> {
+        self.select(&|_| true, false).unwrap_or_default()
+    }
+
+    /// The stale copies here that are wanted and, with `verify`, intact.
+    fn select(
+        self,
+        is_wanted: &dyn Fn(&RangeCopy) -> bool,
+        verify: bool,
+    ) -> Result<Vec<(StaleCopy, RangeCopy)>, StateError> {
+        let (seams, verified) = (&self.0.parts().seams, &self.0.inner.verified_copies);
+        let (mut found, groups) = (Vec::new(), self.groups());
+        if groups.is_empty() {
+            verified.lock().clear();
+        }
+        for group in groups {
+            let opened = seams.offload.blocking(|| StaleCopy::open(&seams.snapshots, group))?;
+            let Some(file) = opened else { continue };
+            let (copy, digest) = (self.describe(&file.state, true), file.file.digest);
+            if !is_wanted(&copy) {
+                continue;
+            }
+            if verify && !verified.lock().contains(&digest) {
+                if !self.verify(group)? {
+                    continue;
+                }
+                verified.lock().insert(digest);
+            }
+            found.push((file, copy));
+        }
+        Ok(found)
     }
 
     fn groups(self) -> Vec<GroupId> {
         let mut groups = self.0.parts().seams.snapshots.groups();
         groups.retain(|group| stale_copy::is_group(*group));
         groups
-    }
-
-    fn open(self, group: GroupId) -> Option<StaleCopy> {
-        let seams = &self.0.parts().seams;
-        seams.offload.blocking(|| StaleCopy::open(&seams.snapshots, group))
     }
 
     fn describe(self, state: &ShardState, is_stale: bool) -> RangeCopy {
@@ -151,26 +197,34 @@ impl<'a> StaleCopies<'a> {
 
     /// Keeps what a replica that is about to be removed has beyond its shard's keys: its replacement gets
     /// none of that. A disk that is short of space keeps nothing, because the removal is what frees it.
-    pub(super) fn keep_before_removal(self, replica: &Replica, shard: &ShardDescriptor) {
-        if self.0.fitness_report().disk == DiskState::Normal
-            && let Err(error) = replica.keep_stale_copy(shard)
-        {
-            tracing::warn!(shard = %shard.shard_id, %error, "no stale copy of a replica is kept");
+    pub(super) async fn keep_before_removal(self, replica: &Replica, shard: &ShardDescriptor) {
+        while self.0.fitness_report().disk == DiskState::Normal {
+            match replica.keep_stale_copy(shard) {
+                Ok(()) => return,
+                // Its leader sends no more entries, so that ends.
+                Err(KeepError::Applying) => tokio::time::sleep(APPLY_PAUSE).await,
+                Err(KeepError::State(error)) => {
+                    return tracing::warn!(shard = %shard.shard_id, %error, "cannot keep a stale copy");
+                }
+            }
         }
     }
 
     /// The stale copy that a new shard begins with, if a failover has created it for one. A shard that
     /// replaces an earlier layout has a `founded_at`, and begins empty.
-    pub(super) fn source_of(self, shard: &ShardDescriptor) -> Option<StaleCopy> {
+    pub(super) fn source_of(
+        self,
+        shard: &ShardDescriptor,
+    ) -> Result<Option<StaleCopy>, StateError> {
         if shard.replicas.len() != 1 || shard.founded_at != 0 {
-            return None;
+            return Ok(None);
         }
-        self.remove_damaged();
-        let fits = |(_, copy): &(GroupId, RangeCopy)| {
+        let fits = |copy: &RangeCopy| {
             copy.descriptor.epoch.incarnation < shard.epoch.incarnation
                 && copy.descriptor.range.contains_range(&shard.range)
         };
-        self.open(self.files().into_iter().filter(fits).max_by_key(|(_, copy)| copy.rank())?.0)
+        let newest = self.select(&fits, true)?.into_iter().max_by_key(|(_, copy)| copy.rank());
+        Ok(newest.map(|(file, _)| file))
     }
 
     /// Gives a new shard's replica its first vote and its first snapshot file.

@@ -54,8 +54,13 @@ impl Replica {
         if range.is_empty() || !self.may_leave_stale_copy() {
             return Ok(());
         }
-        if !self.seams.offload.blocking(|| StaleCopy::write(&self.shared, range))? {
-            return Err(KeepError::Applying);
+        let is_voter = self.state().descriptor.voters().any(|it| it.replica_id == self.replica_id);
+        match self.seams.offload.blocking(|| StaleCopy::write(&self.shared, range)) {
+            Ok(true) => {}
+            Ok(false) => return Err(KeepError::Applying),
+            // The other voters have those keys, and the snapshot may be what frees this disk.
+            Err(StateError::NoSpace) if is_voter => return Ok(()),
+            Err(error) => return Err(error.into()),
         }
         let shard = self.group.shard;
         tracing::info!(

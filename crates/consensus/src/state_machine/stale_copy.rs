@@ -36,11 +36,14 @@ pub(crate) struct StaleCopy {
 
 impl StaleCopy {
     /// Reads the header of a group's file. Returns `None` if it is damaged or gone. Blocks.
-    pub(crate) fn open(snapshots: &SnapshotStore, group: GroupId) -> Option<Self> {
-        let file = snapshots.latest(group).ok()??;
+    pub(crate) fn open(
+        snapshots: &SnapshotStore,
+        group: GroupId,
+    ) -> Result<Option<Self>, StateError> {
+        let Some(file) = snapshots.latest(group).map_err(damaged)? else { return Ok(None) };
         let content: SnapshotContent =
-            wire::decode_stored("a snapshot's header", &file.header.meta).ok()?;
-        Some(Self { file, state: content.shard? })
+            wire::decode_stored("a snapshot's header", &file.header.meta).map_err(damaged)?;
+        Ok(content.shard.map(|state| Self { file, state }))
     }
 
     /// Writes a replica's rows in `range` as a stale copy. Returns false, and writes nothing, if the replica

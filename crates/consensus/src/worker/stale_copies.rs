@@ -20,8 +20,8 @@ pub(crate) async fn run(host: Host) {
     own.remove_damaged();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let files = own.files();
-        if files.is_empty() {
+        let copies = own.list();
+        if copies.is_empty() {
             continue;
         }
         let (catalog, region) = (host.catalog().borrow().clone(), &host.registration().region);
@@ -31,12 +31,13 @@ pub(crate) async fn run(host: Host) {
                 && !host.is_silent(node.node_id)
         });
         let nodes: Vec<NodeId> = here.map(|node| node.node_id).collect();
-        let ranges = files.iter().map(|(_, copy)| copy.descriptor.range).collect();
+        let ranges = copies.iter().map(|copy| copy.descriptor.range).collect();
         let answers = own.ask_all(&nodes, &RangeCopiesCall { ranges, verify: false }).await;
         let others = Vec::from_iter(answers.into_iter().flatten().flatten());
         let lacks_space = host.fitness_report().disk != DiskState::Normal;
         // A file that was replaced during the calls may have further keys.
-        for (group, copy) in own.files().into_iter().filter(|file| files.contains(file)) {
+        for (stored, copy) in own.files().into_iter().filter(|(_, copy)| copies.contains(copy)) {
+            let group = stored.file.header.group;
             if copy.is_obsolete(&catalog, region, &others, lacks_space) {
                 tracing::info!(shard = group.shard, "removing a stale copy that is not needed");
                 own.remove(group);

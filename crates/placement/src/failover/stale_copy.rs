@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 
-use anchorhold_model::catalog::CatalogState;
+use anchorhold_model::catalog::{CatalogState, NodeState};
 use anchorhold_model::{Key, KeyRange, NodeId, ShardDescriptor, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +66,10 @@ impl RangeCopy {
         let bounds = |shard: &ShardDescriptor| (shard.epoch.incarnation, shard.epoch.version);
         let knows_split = catalog.removed_shards.contains(&own.shard_id)
             || catalog.shards.get(&own.shard_id).is_some_and(|now| bounds(own) < bounds(now));
-        if catalog.is_of_deleted_account(own) || knows_split && !is_in_pair {
+        // No failover and no erasure asks such a node.
+        let has_left =
+            catalog.nodes.get(&self.node_id).is_some_and(|it| it.state == NodeState::Removed);
+        if has_left || catalog.is_of_deleted_account(own) || knows_split && !is_in_pair {
             return true;
         }
         let replaces = |other: &&Self| {

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use anchorhold_consensus::{Replica, StaleCopies};
 use anchorhold_model::catalog::CatalogState;
-use anchorhold_model::{NodeId, ShardId, Timestamp};
-use futures::future::join_all;
+use anchorhold_model::{NodeId, ShardDescriptor, ShardId, Timestamp};
+use futures::future::{join, join_all};
 
 pub(crate) use self::copies::{Copies, Summary};
 use crate::core::Core;
@@ -43,10 +43,25 @@ pub(crate) async fn collect(core: &Arc<Core>, nodes: &[NodeId]) -> Copies {
     Copies::new(answers.await, &core.catalog(), core.host.config().clock_offset_ms_max)
 }
 
-/// As [`collect`], from the nodes of a region.
+/// As [`collect`], from the nodes of a region that keeps a copy.
+///
+/// A switchover makes the old home the copy at once, while its replicas still vote. Until a shard's voters
+/// have moved, either region may be the one that lags, and the earlier time counts.
 pub(crate) async fn collect_in(core: &Arc<Core>, catalog: &CatalogState, region: &str) -> Copies {
-    let nodes: Vec<NodeId> = nodes_in(catalog, region).map(|node| node.node_id).collect();
-    collect(core, &nodes).await
+    let ids = |region| Vec::from_iter(nodes_in(catalog, region).map(|node| node.node_id));
+    let nodes = ids(region);
+    let is_switching = |shard: &&ShardDescriptor| {
+        catalog.classes.get(&shard.class).is_some_and(|class| class.copy_region() == Some(region))
+            && shard.voters().any(|voter| nodes.contains(&voter.node_id))
+    };
+    let switching: Vec<_> = catalog.shards.values().filter(is_switching).collect();
+    let pair = catalog.regions.get(region).and_then(|record| record.pair.as_deref());
+    let others = pair.filter(|_| !switching.is_empty()).map(ids).unwrap_or_default();
+    let (mut copies, in_pair) = join(collect(core, &nodes), collect(core, &others)).await;
+    for shard in switching {
+        copies.limit(shard.range, in_pair.range_time(shard.range));
+    }
+    copies
 }
 
 /// The last sync times of the replicas and stale copies here that a failover could use, the catalog's

@@ -1,9 +1,9 @@
-//! What the status and an erasure make of the stale copies of a paired region.
+//! What the status and an erasure make of a paired region that lags.
 
 use anchorhold_consensus::{MemberChange, StaleCopies};
 use anchorhold_model::{ReplicaId, ShardId};
-use anchorhold_proto::admin_v1::SplitShardRequest;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
+use anchorhold_proto::admin_v1::{SplitShardRequest, SwitchOverRegionRequest};
 use anchorhold_proto::convert::time_from_wire;
 use anchorhold_proto::v1::token_service_client::TokenServiceClient;
 use anchorhold_proto::{Reason, v1};
@@ -130,4 +130,19 @@ async fn a_stale_copy_counts_in_the_status_and_holds_up_an_erasure() {
     cluster.restart(4).await;
     eventually("the erasure is complete", || async { erase(&cluster, &key).await.ok() }).await;
     assert!(!has_stale_copy(&cluster, 5));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: replicates across regions"]
+async fn a_switchover_that_has_yet_to_move_a_shard_reports_the_time_of_the_region_that_lags() {
+    let cluster = Cluster::start_in_zones(&[0, 1, 2, 10, 11, 12], in_regions).await;
+    let key = cluster.account("one", 1).await;
+    create(&cluster, &key, 0.0).await;
+    // So south gets no replica of the account, and no voter moves.
+    set_paused(&cluster, true).await;
+    pair(&cluster, "north", "south").await.unwrap();
+    let request = SwitchOverRegionRequest { region: "north".to_owned(), to: "south".to_owned() };
+    cluster.regions(0).switch_over_region(request).await.unwrap();
+    let north = north_when(&cluster, 0, "south is the home", |it| it.served_by == "south").await;
+    assert_eq!((north.shards_without_copy, north.last_sync_time), (1, None), "{north:?}");
 }

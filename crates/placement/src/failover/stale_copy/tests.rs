@@ -128,3 +128,10 @@ fn a_copy_goes_with_its_pair_but_not_while_the_catalog_is_replayed() {
     assert!(!is_obsolete(&unpaired(catalog()), &[]));
     assert!(!is_obsolete(&CatalogState::default(), &[]));
 }
+
+#[test]
+fn a_copy_goes_when_its_node_has_left() {
+    let mut catalog = split(&[5, 6]);
+    catalog.nodes.get_mut(&node(4)).unwrap().state = NodeState::Removed;
+    assert!(is_obsolete(&catalog, &[]));
+}

@@ -53,6 +53,17 @@ impl Copies {
         Self { by_replica: by_replica.collect(), by_key, clock_offset_ms_max }
     }
 
+    /// Lowers the times of a range's keys to `time`. With `None` they have no copy.
+    pub(crate) fn limit(&mut self, range: KeyRange, time: Option<Timestamp>) {
+        for bound in [Some(range.start), range.end].into_iter().flatten() {
+            let there = self.by_key.range(..=bound).next_back().and_then(|(_, time)| *time);
+            self.by_key.insert(bound, there);
+        }
+        for (_, best) in self.by_key.range_mut((Bound::Included(range.start), end(range))) {
+            *best = time.min(*best);
+        }
+    }
+
     /// The last sync time of one replica.
     pub(crate) fn replica_time(&self, shard: ShardId, node: NodeId) -> Option<Timestamp> {
         self.by_replica.get(&(shard, node)).copied()

@@ -70,7 +70,7 @@ pub(super) async fn wait(call: &Call, shards: &[ErasedShard]) -> Result<(), Fail
     Ok(())
 }
 
-/// The regions in which one of these nodes has a stale copy of the account's keys. A silent node is not
+/// The regions in which one of these nodes may have a stale copy of the account's keys. A silent node is not
 /// asked: it removes its copy when it returns.
 async fn regions_with_stale_copies(
     call: &Call,
@@ -79,9 +79,11 @@ async fn regions_with_stale_copies(
 ) -> Result<BTreeSet<String>, Failure> {
     nodes.retain(|node| survey.reports.contains_key(node));
     let keys = KeyRange::of_account(call.account()?);
-    let copies = StaleCopies(&call.core.host).collect(&nodes, keys).await;
-    let stale = copies.iter().filter(|copy| copy.is_stale);
-    Ok(stale.filter_map(|copy| survey.region_of(copy.node_id)).map(str::to_owned).collect())
+    let answers = StaleCopies(&call.core.host).collect(&nodes, keys).await;
+    let may_have = nodes.iter().zip(answers).filter(|(_, copies)| {
+        copies.as_ref().is_none_or(|copies| copies.iter().any(|copy| copy.is_stale))
+    });
+    Ok(may_have.filter_map(|(node, _)| survey.region_of(*node)).map(str::to_owned).collect())
 }
 
 fn not_copied(region: &str) -> Failure {
