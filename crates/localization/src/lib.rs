@@ -24,6 +24,7 @@ mod pose;
 mod localize;
 mod trust;
 pub mod sequence;
+pub mod visit;
 mod random;
 pub mod synthetic;
 

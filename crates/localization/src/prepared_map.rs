@@ -7,8 +7,11 @@ use nalgebra::Vector3;
 use crate::feature_kind::FeatureKind;
 use crate::features::{DescriptorKind, LandmarkMap};
 use crate::matching::{DescriptorIndex, Descriptors};
-use crate::sequence;
 use crate::trust::repeats;
+use crate::{sequence, visit};
+
+/// A pose rests on the earliest visits that together have one in this many of its inliers.
+const INLIERS_PER_EARLY_INLIER: usize = 3;
 
 /// A [`LandmarkMap`] with the index of its descriptors.
 pub struct PreparedMap {
@@ -92,6 +95,20 @@ impl PreparedMap {
     /// The unit vector towards the cameras that mapped a landmark, if it is known.
     pub(crate) fn view_direction(&self, landmark: usize) -> Option<Vector3<f64>> {
         Vector3::from(self.view_directions.get(landmark)?.map(f64::from)).try_normalize(0.0)
+    }
+
+    /// The visit that added a landmark, if its view direction is known.
+    pub(crate) fn visit(&self, landmark: usize) -> Option<u8> {
+        visit::of(*self.view_directions.get(landmark)?)
+    }
+
+    /// The last visit that a pose with these inliers rests on. The pose may be judged as before later ones
+    /// were added.
+    pub(crate) fn last_visit_of(&self, inliers: impl Iterator<Item = usize>) -> u8 {
+        let mut visits = Vec::from_iter(inliers.map(|it| self.visit(it).unwrap_or(visit::LAST)));
+        visits.sort_unstable();
+        let early = visits.len().div_ceil(INLIERS_PER_EARLY_INLIER);
+        visits[..early].last().copied().unwrap_or(visit::LAST)
     }
 
     pub(crate) fn position(&self, landmark: usize) -> Vector3<f64> {

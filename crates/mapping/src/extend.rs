@@ -2,12 +2,14 @@
 //!
 //! A landmark that is in a map twice fails the ratio test of matching, and the test against
 //! look-alikes expects both copies. So duplicates are left out. A new landmark beside a stored one, as
-//! in other light, gets no view direction, which keeps that test from counting both.
+//! in other light, gets no view direction, which keeps that test from counting both. The other new ones
+//! are marked with their [`visit`].
 
 mod align;
+mod consent;
 mod overlap;
 
-use anchorhold_localization::{FeatureError, LandmarkMap, PreparedMap};
+use anchorhold_localization::{FeatureError, LandmarkMap, PreparedMap, visit};
 use nalgebra::Isometry3;
 
 use self::overlap::Overlap;
@@ -16,7 +18,7 @@ use self::overlap::Overlap;
 ///
 /// `poses` are the [`Triangulated::poses`](crate::Triangulated::poses) of `added`. What `stored`
 /// already has is left out, so the count can be 0. If `stored` shows that `added` is a little out of
-/// place, that is corrected first.
+/// place, that is corrected first. Furniture that was moved a little stays where `stored` has it.
 ///
 /// If not all fit, each map keeps a prefix of at least half of the room. The two are
 /// interleaved, so that a prefix of the result covers every visit when it is extended again.
@@ -33,7 +35,7 @@ pub fn extend_map(
     let aligned = align::aligned(&prepared, added, poses);
     let (added, poses) = aligned.as_ref().map_or((added, poses), |(map, poses)| (map, poses));
     let overlap = Overlap::new((stored, &prepared), added, poses);
-    let new = overlap.new_landmarks();
+    let new = without_displaced((stored, &prepared), added, poses, overlap.new_landmarks())?;
     let room = landmarks_max.saturating_sub(stored.len()).max(landmarks_max / 2);
     let added_count = new.len().min(room);
     let stored_count = stored.len().min(landmarks_max - added_count);
@@ -54,10 +56,11 @@ pub fn extend_map(
     }
     // Each stored landmark that stays is counted in place of one new one, so a pose expects as many
     // landmarks as the denser visit has there.
+    let last_visit = stored.view_directions().iter().filter_map(|it| visit::of(*it)).max();
+    let marked = |index: usize| visit::marked(direction(added, index), last_visit.unwrap_or(0) + 1);
     for (rank, &index) in new[..added_count].iter().enumerate() {
         let take = |other: usize| std::mem::take(&mut is_free[other]);
-        let view =
-            if overlap.neighbors(index).any(take) { [0; 3] } else { direction(added, index) };
+        let view = if overlap.neighbors(index).any(take) { [0; 3] } else { marked(index) };
         order.push((rank as f64 / added_count as f64, added, index, view));
     }
     order.sort_by(|a, b| a.0.total_cmp(&b.0));
@@ -71,6 +74,24 @@ pub fn extend_map(
         LandmarkMap::of_kind(stored.feature_kind(), positions, descriptors, directions)?,
         added_count,
     ))
+}
+
+/// Those of the `new` landmarks that the stored map does not have at a slightly different place either.
+fn without_displaced(
+    (stored, prepared): (&LandmarkMap, &PreparedMap),
+    added: &LandmarkMap,
+    poses: &[Isometry3<f64>],
+    mut new: Vec<usize>,
+) -> Result<Vec<usize>, FeatureError> {
+    for pose in align::tried(poses) {
+        if let Some(fit) = align::displacement(prepared, added, &new, pose) {
+            let (added, poses) = align::transformed(added, poses, &fit.stored_from_visit)?;
+            let new_there = Overlap::new((stored, prepared), &added, &poses).new_landmarks();
+            // Seen from another side, the inliers are no duplicates there, but would still be misplaced.
+            new.retain(|it| new_there.binary_search(it).is_ok() && !fit.inliers.contains(it));
+        }
+    }
+    Ok(new)
 }
 
 #[cfg(test)]
@@ -149,7 +170,7 @@ mod tests {
     fn a_new_landmark_keeps_its_view_direction_only_beyond_15_degrees_from_its_neighbor() {
         let stored = seen_from([0, 0, 127], &visit(0, 1));
         let [at_14_deg, at_16_deg] = [[31, 0, 123], [35, 0, 122]];
-        for (direction, kept) in [(at_14_deg, [0; 3]), (at_16_deg, at_16_deg)] {
+        for (direction, kept) in [(at_14_deg, [0; 3]), (at_16_deg, visit::marked(at_16_deg, 1))] {
             let (both, _) = extend(&stored, seen_from(direction, &visit(1, 1)));
             assert_eq!(both.view_directions(), [[0, 0, 127], kept]);
         }

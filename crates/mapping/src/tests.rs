@@ -2,6 +2,7 @@
 
 mod mistakes;
 mod second_visit;
+mod room_revisited;
 
 use anchorhold_localization::{
     Features, LandmarkMap, LocalizeConfig, PreparedMap, Query, Trust, localize,

@@ -1,42 +1,79 @@
-//! Corrects the anchor's pose that a later visit was given, as by a link or after some drift.
+//! Finds what a stored map has at another place than a later visit does: all of it, if the anchor's pose
+//! that the visit was given is off, as by a link or after some drift; or a piece of furniture that was moved.
 //!
-//! With a pose that is 10 cm off, every landmark would be in the map twice, and each frame would fit two
-//! poses. So the visit's landmarks, as one of its cameras sees them, are localized in the stored map.
+//! Such landmarks would be in the map twice, and each frame would fit two poses. So the visit's landmarks, as
+//! one of its cameras sees them, are localized in the stored map.
+//!
+//! Not here: telling a wrong pose from moved furniture (`consent`).
+
+use std::collections::BTreeSet;
 
 use anchorhold_localization::{
-    Features, LandmarkMap, LocalizeConfig, PreparedMap, Query, Trust, localize,
+    FeatureError, Features, LandmarkMap, LocalizeConfig, PreparedMap, Query, Trust, localize,
 };
 use nalgebra::{Isometry3, Point3, Vector3};
 
+use super::consent::Pairs;
 use super::overlap::view_direction;
 use crate::numbers::{median, to_f32, to_i8};
 use crate::synthetic::camera;
 
-/// Cameras of the visit that are tried, about.
-const CAMERAS: usize = 4;
+/// Cameras of the visit that are tried, at most.
+const CAMERAS_MAX: usize = 6;
 /// Landmarks that a camera is taken to see, at most.
 const KEYPOINTS_MAX: usize = 2_000;
 /// A camera sees the landmarks that were mapped from within this angle of it.
 const SIDE_DEG_MAX: f32 = 30.0;
-/// The median angle between the two copies of a landmark at which a pose is corrected. Below it duplicates
+/// The median angle between the two copies of a landmark at which they count as displaced. Below it duplicates
 /// are found anyway. Above it the camera may have seen a look-alike.
 const OFFSET_DEG: std::ops::Range<f64> = 1.0..15.0;
+/// So it may if it is moved by over this share of its viewing distance, as to a like door along a corridor.
+const SHIFT_SHARE_MAX: f64 = 0.5;
 
-/// The visit's map and poses in the frame of the stored map. `None` if they are there already, or if the
-/// visit is not recognized.
+/// The visit's map and poses in the frame of the stored map. `None` if they are there already, if the
+/// visit is not recognized, or if what is recognized may have been moved.
 pub(super) fn aligned(
     stored: &PreparedMap,
     visit: &LandmarkMap,
     poses: &[Isometry3<f64>],
 ) -> Option<(LandmarkMap, Vec<Isometry3<f64>>)> {
-    let tried = poses.iter().step_by(poses.len().div_ceil(CAMERAS).max(1));
-    let fit = tried.filter_map(|pose| fit(stored, visit, pose)).max_by_key(|fit| fit.inliers)?;
-    if !OFFSET_DEG.contains(&fit.offset_deg) {
-        return None;
-    }
-    let moved = |at: &[f32; 3]| <[f64; 3]>::from(fit.stored_from_visit * point(at)).map(to_f32);
+    let all = Vec::from_iter(0..visit.len());
+    let fits = tried(poses).filter_map(|pose| fit(stored, visit, &all, pose));
+    let mut fits = Vec::from_iter(fits.filter(|fit| fit.is_trusted));
+    fits.sort_by_key(|fit| std::cmp::Reverse(fit.inliers.len()));
+    // A weaker camera gets its turn if the stronger ones saw furniture.
+    let mut displaced = fits.iter().take_while(|fit| fit.is_displaced).peekable();
+    displaced.peek()?;
+    let pairs = Pairs::new(stored, visit, poses)?;
+    let fit = displaced.find(|fit| pairs.allow(&fit.stored_from_visit))?;
+    transformed(visit, poses, &fit.stored_from_visit).ok()
+}
+
+/// The poses of the cameras that are tried.
+pub(super) fn tried(poses: &[Isometry3<f64>]) -> impl Iterator<Item = &Isometry3<f64>> {
+    poses.iter().step_by(poses.len().div_ceil(CAMERAS_MAX).max(1))
+}
+
+/// The fit of those `landmarks` of the visit that have displaced copies in the stored map, if the camera at
+/// `pose` sees any.
+pub(super) fn displacement(
+    stored: &PreparedMap,
+    visit: &LandmarkMap,
+    landmarks: &[usize],
+    pose: &Isometry3<f64>,
+) -> Option<Fit> {
+    fit(stored, visit, landmarks, pose).filter(|fit| fit.is_displaced)
+}
+
+/// The visit's map and poses, both moved by one transform.
+pub(super) fn transformed(
+    visit: &LandmarkMap,
+    poses: &[Isometry3<f64>],
+    stored_from_visit: &Isometry3<f64>,
+) -> Result<(LandmarkMap, Vec<Isometry3<f64>>), FeatureError> {
+    let moved = |at: &[f32; 3]| <[f64; 3]>::from(stored_from_visit * point(at)).map(to_f32);
     let turned = |direction: &[i8; 3]| {
-        <[f64; 3]>::from(fit.stored_from_visit * Vector3::from(direction.map(f64::from))).map(to_i8)
+        <[f64; 3]>::from(stored_from_visit * Vector3::from(direction.map(f64::from))).map(to_i8)
     };
     let map = LandmarkMap::of_kind(
         visit.feature_kind(),
@@ -44,20 +81,27 @@ pub(super) fn aligned(
         visit.descriptors().to_vec(),
         visit.view_directions().iter().map(turned).collect(),
     );
-    Some((map.ok()?, poses.iter().map(|pose| fit.stored_from_visit * pose).collect()))
+    Ok((map?, poses.iter().map(|pose| stored_from_visit * pose).collect()))
 }
 
 /// What one camera of the visit says about its frame.
-struct Fit {
-    stored_from_visit: Isometry3<f64>,
-    inliers: usize,
-    offset_deg: f64,
+pub(super) struct Fit {
+    pub(super) stored_from_visit: Isometry3<f64>,
+    /// Landmarks of the visit.
+    pub(super) inliers: BTreeSet<usize>,
+    is_trusted: bool,
+    is_displaced: bool,
 }
 
-/// `None` unless the camera's view gives a trusted pose in the stored map.
-fn fit(stored: &PreparedMap, visit: &LandmarkMap, pose: &Isometry3<f64>) -> Option<Fit> {
+/// `None` unless the camera's view of these landmarks gives a pose in the stored map.
+fn fit(
+    stored: &PreparedMap,
+    visit: &LandmarkMap,
+    landmarks: &[usize],
+    pose: &Isometry3<f64>,
+) -> Option<Fit> {
     let (lens, center) = (camera(640, 640), Point3::from(pose.translation.vector));
-    let pixel = |landmark: usize| {
+    let pixel = |&landmark: &usize| {
         let at = point(&visit.positions()[landmark]);
         let is_facing = view_direction(visit, landmark)
             .is_none_or(|side| side.angle(&(center - at).cast()) < SIDE_DEG_MAX.to_radians());
@@ -65,7 +109,7 @@ fn fit(stored: &PreparedMap, visit: &LandmarkMap, pose: &Isometry3<f64>) -> Opti
         (is_facing && lens.contains(pixel)).then_some((landmark, pixel.map(to_f32)))
     };
     let (seen, keypoints): (Vec<_>, Vec<_>) =
-        (0..visit.len()).filter_map(pixel).take(KEYPOINTS_MAX).unzip();
+        landmarks.iter().filter_map(pixel).take(KEYPOINTS_MAX).unzip();
     let descriptors = seen.iter().flat_map(|landmark| visit.descriptor(*landmark)).copied();
     let features = Features::of_kind(visit.feature_kind(), keypoints, descriptors.collect());
     let query = Query::new(features.ok()?, lens, 0.0, None).ok()?;
@@ -75,13 +119,18 @@ fn fit(stored: &PreparedMap, visit: &LandmarkMap, pose: &Isometry3<f64>) -> Opti
         let [new, old] = copies.map(|at| point(at) - center);
         new.angle(&old).to_degrees()
     });
-    Trust::of(&query, stored, &found).trusted.then_some(Fit {
+    let distances_m =
+        found.inliers.iter().map(|it| (point(&visit.positions()[seen[it.0]]) - center).norm());
+    let shift_m = (found.anchor_from_camera.translation.vector - center.coords).norm();
+    Some(Fit {
         stored_from_visit: found.anchor_from_camera * pose.inverse(),
-        inliers: found.inliers.len(),
-        offset_deg: median(offsets_deg.collect())?,
+        inliers: found.inliers.iter().map(|(keypoint, _)| seen[*keypoint]).collect(),
+        is_trusted: Trust::of(&query, stored, &found).trusted,
+        is_displaced: OFFSET_DEG.contains(&median(offsets_deg.collect())?)
+            && shift_m < SHIFT_SHARE_MAX * median(distances_m.collect())?,
     })
 }
 
-fn point(position: &[f32; 3]) -> Point3<f64> {
+pub(super) fn point(position: &[f32; 3]) -> Point3<f64> {
     position.map(f64::from).into()
 }

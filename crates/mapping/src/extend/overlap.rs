@@ -46,14 +46,7 @@ impl<'a> Overlap<'a> {
         visit: &'a LandmarkMap,
         poses: &[Isometry3<f64>],
     ) -> Self {
-        let camera = |landmark: usize| {
-            let point = Vector3::from(visit.positions()[landmark]);
-            let direction = view_direction(visit, landmark).unwrap_or_default();
-            let centers = poses.iter().map(|pose| pose.translation.vector.cast::<f32>());
-            let scored = centers.map(|at| ((at - point).normalize().dot(&direction), at));
-            scored.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default().1
-        };
-        let cameras = (0..visit.len()).map(camera).collect();
+        let cameras = (0..visit.len()).map(|landmark| camera_of(visit, landmark, poses)).collect();
         let overlap = Self { stored, visit, cameras, originals: Vec::new() };
         Self { originals: overlap.find_originals(prepared), ..overlap }
     }
@@ -158,6 +151,19 @@ impl<'a> Overlap<'a> {
             x * x + y * y + z * z < along * along.abs()
         }
     }
+}
+
+/// The position of the camera that is closest to a landmark's view direction.
+pub(super) fn camera_of(
+    visit: &LandmarkMap,
+    landmark: usize,
+    poses: &[Isometry3<f64>],
+) -> Vector3<f32> {
+    let point = Vector3::from(visit.positions()[landmark]);
+    let direction = view_direction(visit, landmark).unwrap_or_default();
+    let centers = poses.iter().map(|pose| pose.translation.vector.cast::<f32>());
+    let scored = centers.map(|at| ((at - point).normalize().dot(&direction), at));
+    scored.max_by(|a, b| a.0.total_cmp(&b.0)).unwrap_or_default().1
 }
 
 pub(super) fn view_direction(map: &LandmarkMap, landmark: usize) -> Option<Vector3<f32>> {

@@ -144,6 +144,18 @@ impl Walk {
         hosted.anchor.id
     }
 
+    /// Extends a map with the end of its hosting, and with the frames after that which no play has.
+    async fn extend(&self, client: &Client, anchor: &Value, id: &str) {
+        let Recording { surroundings, gap, .. } = self.recording;
+        let end = *hosting(anchor, surroundings).end();
+        let frames = Vec::from_iter(self.frames.range(end - gap..end + gap).map(|it| it.1));
+        let frames = frames.iter().step_by(frames.len().div_ceil(16)).copied().cloned().collect();
+        client
+            .extend_map(frames, Axes::OpenCv, transform_to_wire(&truth(anchor)), id)
+            .await
+            .unwrap();
+    }
+
     /// The tracking jumps by `jump_m` every 5 s. Panics if a wrong pose is trusted.
     async fn play(&self, mut resolver: Resolver, anchor: &Value, jump_m: f64, tally: &mut Tally) {
         let Recording { frame_time, surroundings, gap, plays, .. } = self.recording;
@@ -291,4 +303,24 @@ async fn in_real_corridors_no_anchor_is_drawn_at_a_like_door() {
     println!("{} of {} plays, {tally:?}", tally.right(), tally.marks.len());
     assert_eq!(tally.marks.len(), 20);
     assert!(12 <= tally.right());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_BUILDING and ANCHORHOLD_WALK"]
+async fn extended_maps_draw_nothing_wrong_and_as_much_as_hosted_ones_must() {
+    let cluster = shared().await;
+    let client = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
+    for (recording, right_min) in [(CORRIDOR, 12), (LOUNGE, 32)] {
+        let (walk, mut tally) = (Walk::read(recording), Tally::default());
+        for anchor in walk.anchors() {
+            let id = walk.host(&client, anchor).await;
+            walk.extend(&client, anchor, &id).await;
+            for _ in 0..walk.recording.plays {
+                let resolver = Resolver::new(&client, by_id(&id), Axes::OpenCv);
+                walk.play(resolver, anchor, 0.0, &mut tally).await;
+            }
+        }
+        println!("{}: {} plays, {tally:?}", walk.recording.name, tally.right());
+        assert!(right_min <= tally.right());
+    }
 }

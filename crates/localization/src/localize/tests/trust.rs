@@ -115,6 +115,33 @@ fn of_two_tiles_that_fit_alike_a_tracked_frame_gets_the_one_that_shows_the_ancho
 }
 
 #[test]
+fn a_later_visit_raises_no_demand_and_its_inliers_do_not_count_without_its_landmarks() {
+    // The landmarks and the inliers of two visits.
+    for ([first, second], inliers, is_refused) in [
+        ([560, 1_400], [30, 0], false),
+        ([560, 1_400], [30, 8], false),
+        ([560, 560], [0, 30], false),
+        ([560, 560], [15, 15], true),
+        ([700, 300], [30, 0], true),
+        ([60, 1_400], [5, 25], true),
+    ] {
+        let mut case = Case::new(&room(first + second, 0), 1);
+        case.directions[first..].iter_mut().for_each(|it| *it = crate::visit::marked(*it, 1));
+        let (mut found, mut left) = (case.run().unwrap(), inliers);
+        found.inliers.retain(|(_, landmark)| {
+            let left: &mut usize = &mut left[usize::from(first <= *landmark)];
+            left.checked_sub(1).map(|fewer| *left = fewer).is_some()
+        });
+        let doubt = Trust::of(&case.query(), &case.map(), &found).doubt;
+        assert_eq!(
+            doubt,
+            is_refused.then_some(Doubt::LookAlike),
+            "{inliers:?} of {first}, {second}"
+        );
+    }
+}
+
+#[test]
 fn a_pose_needs_a_twentieth_of_the_landmarks_that_it_expects_or_40() {
     for (landmarks, inliers, is_refused) in
         [(560, 30, false), (700, 30, true), (2_000, 39, true), (2_000, 40, false)]
