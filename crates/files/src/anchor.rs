@@ -7,6 +7,8 @@ mod signs;
 mod orientation;
 mod audience;
 mod list;
+mod sql_list;
+mod tags;
 mod values;
 
 use std::collections::btree_map::Entry;
@@ -30,6 +32,8 @@ pub(crate) struct Anchors<'a> {
     pub(crate) columns: Columns<'a>,
     pub(crate) numbers: Numbers,
     pub(crate) findings: Findings,
+    /// Whether other rows have objects under `tags`, so that `{}` is one too and no empty list.
+    pub(crate) has_tag_objects: bool,
     /// Of the last record.
     pub(crate) coverage: Coverage,
     /// The names and the shape of the last record, and their roles: most records repeat them.
@@ -47,7 +51,18 @@ impl<'a> Anchors<'a> {
         let findings = Findings::new(columns.wanted());
         let (names, roles, aliases) = (Vec::new(), Vec::new(), BTreeMap::new());
         let (coverage, rotations) = (Coverage::default(), Vec::new());
-        Self { columns, numbers, findings, coverage, names, shape: None, roles, rotations, aliases }
+        Self {
+            columns,
+            numbers,
+            findings,
+            has_tag_objects: false,
+            coverage,
+            names,
+            shape: None,
+            roles,
+            rotations,
+            aliases,
+        }
     }
 
     /// The anchor of the record on this line.
@@ -94,6 +109,7 @@ impl<'a> Anchors<'a> {
             roles: &self.roles,
             line,
             is_export: shape.is_export,
+            has_tag_objects: self.has_tag_objects,
             known: [None; Field::COUNT],
             properties: BTreeMap::new(),
             events: Vec::new(),
@@ -183,6 +199,7 @@ struct Fields<'r, 'a> {
     roles: &'r [Role],
     line: u64,
     is_export: bool,
+    has_tag_objects: bool,
     known: [Option<Cell<'r>>; Field::COUNT],
     properties: BTreeMap<String, String>,
     /// What is counted if the row is good.
@@ -253,6 +270,23 @@ impl<'r> Fields<'r, '_> {
         Ok(audience)
     }
 
+    /// The row's own tags. An object gives properties instead.
+    fn tags(&mut self, (name, value): Cell<'_>) -> Result<Vec<String>, Fault> {
+        let is_empty_list =
+            matches!(value, Value::Text(text) if text == "{}") && !self.has_tag_objects;
+        // In an export, a tag may look like an object.
+        if !self.is_export && !is_empty_list && self.add_members(name, value)? {
+            self.events.push(Event::TagsObject);
+            self.coverage.fields[Field::Tags as usize] = false;
+            return Ok(Vec::new());
+        }
+        self.events.extend(is_empty_list.then_some(Event::EmptyBraces));
+        let is_update = self.columns.mapping.updates;
+        let (tags, event) = tags::read(value, self.record, self.is_export, is_update)?;
+        self.events.extend(event);
+        Ok(tags)
+    }
+
     /// Links name ids, so they hold only where ids are kept.
     fn links(&mut self) -> Result<Vec<v1::Link>, Fault> {
         let links = self.optional(Field::Links, |_, it| values::links(it.1))?.unwrap_or_default();
@@ -309,15 +343,8 @@ impl<'r> Fields<'r, '_> {
                 false => Err(Fault::row(format!("{} is not a JSON object", shown(name)))),
             }
         })?;
-        let tags = self.optional(Field::Tags, |fields, (name, value)| {
-            // In an export, a tag may look like an object.
-            let is_object = !fields.is_export && fields.add_members(name, value)?;
-            if is_object {
-                fields.events.push(Event::TagsObject);
-                fields.coverage.fields[Field::Tags as usize] = false;
-                return values::tags(Vec::new(), &mapping.tags);
-            }
-            values::tags(values::entries(value, fields.record.has_export_header)?, &mapping.tags)
+        let tags = self.optional(Field::Tags, |fields, cell| {
+            values::tags(fields.tags(cell)?, &mapping.tags)
         })?;
         anchor.tags = tags.map_or_else(|| values::tags(Vec::new(), &mapping.tags), Ok)?;
         for (name, value) in &mapping.properties {

@@ -66,9 +66,24 @@ pub(crate) const LISTED_MAX: usize = 40;
 /// The user's text for a message: quoted, with control characters escaped, and short.
 pub(crate) fn quoted(text: &str) -> String {
     match text.char_indices().nth(QUOTED_CHARS_MAX) {
-        Some((end, _)) => format!("{:?}...", &text[..end]),
-        None => format!("{text:?}"),
+        Some((end, _)) => format!("{}...", in_quotes(&text[..end])),
+        None => in_quotes(text),
     }
+}
+
+/// The text in double quotes, with what is invisible or steers a terminal escaped. Unlike Rust's debug
+/// format, it keeps the combining marks and joiners that words of many scripts need, so it can be copied.
+pub fn in_quotes(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for character in text.chars() {
+        if matches!(character, '\'' | '\u{200c}' | '\u{200d}') {
+            quoted.push(character);
+        } else {
+            // `str::escape_debug` escapes a combining mark only at the start.
+            quoted.extend(String::from_iter([' ', character]).escape_debug().skip(1));
+        }
+    }
+    quoted + "\""
 }
 
 /// A name for a message: as it is if it is one plain word, otherwise quoted.

@@ -47,6 +47,10 @@ pub(crate) enum Event {
     NoTimeZone,
     FourthNumber,
     TagsObject,
+    /// Tags that are `{}`, and are read as an empty list.
+    EmptyBraces,
+    BracesInExport,
+    OneTag,
     Renamed,
     OwnValue,
     ForeignMember,
@@ -113,6 +117,10 @@ impl Findings {
     pub(crate) fn count_with(&mut self, event: Event, line: u64, detail: impl FnOnce() -> String) {
         let first = || Tally { rows: 0, first_line: line, detail: detail() };
         self.tallies.entry(event).or_insert_with(first).rows += 1;
+    }
+
+    pub(crate) fn has_counted(&self, event: Event) -> bool {
+        self.tallies.contains_key(&event)
     }
 
     /// Notes that the file has this name.
@@ -218,7 +226,7 @@ impl Findings {
         let first = if tally.rows == 1 { "" } else { "the first on " };
         let rows = format!("{count} ({first}line {line})");
         Some(match event {
-            Event::Height | Event::Upright => return None,
+            Event::Height | Event::Upright | Event::EmptyBraces => return None,
             Event::Tilted
                 if self.tallies.get(&Event::Upright).is_some_and(|it| tally.rows < it.rows) =>
             {
@@ -259,6 +267,13 @@ impl Findings {
             Event::TagsObject => {
                 format!("tags is an object in {rows}: its members become properties")
             }
+            Event::BracesInExport => format!(
+                "tags in braces are read as the export's own text in {rows}; if they are an array \
+                 of PostgreSQL, write it with to_json(tags)"
+            ),
+            Event::OneTag => format!(
+                "tags has commas or bars in {rows}, and is read as one tag; put `;` between several"
+            ),
             Event::Renamed => {
                 format!("two values have one name in {rows}: the second is stored as {detail}")
             }

@@ -6,6 +6,7 @@
 mod scan;
 mod document;
 mod list;
+pub(crate) mod keyed;
 mod object;
 
 use self::document::{Document, LISTS};
@@ -17,7 +18,7 @@ use crate::error::{Error, Fault};
 use crate::findings::Findings;
 use crate::layout::Clues;
 use crate::text::{Text, is_padding, lines};
-use crate::value::{Record, members};
+use crate::value::{Record, Value, members};
 
 /// Reads the records of JSON text.
 pub(crate) struct Json {
@@ -83,6 +84,7 @@ impl Json {
             _ if record.as_ref().is_ok_and(|it| it.is_feature) => clues.is_collection = true,
             Container::Lines if clues.records == 1 => {
                 list::find("", json, columns, &mut clues.outer_lists);
+                keyed::find("", json, columns, &mut clues.keyed);
             }
             Container::Document(document) if is_early => {
                 if let Some(path) = document.list_path() {
@@ -113,7 +115,15 @@ impl Json {
         if is_by_line && let Scanned::TooDeep(_) = Scanner::default().scan(json.as_bytes()) {
             return Err(Fault::row(too_deep()));
         }
-        object::record(json, line, columns, findings)
+        let mut record = object::record(json, line, columns, findings)?;
+        if let Container::List(list) = &self.container
+            && let Some(key) = list.key()
+            && !record.cells.iter().any(|(name, value)| name == "id" && !value.is_absent())
+        {
+            record.cells.retain(|(name, _)| name != "id");
+            record.cells.push(("id".into(), Value::Text(key.into())));
+        }
+        Ok(record)
     }
 }
 

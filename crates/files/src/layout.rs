@@ -37,6 +37,8 @@ pub(crate) struct Clues {
     /// The paths of lists of objects with positions: in the outermost object, and in the items of a list.
     pub(crate) outer_lists: BTreeSet<String>,
     pub(crate) inner_lists: BTreeSet<String>,
+    /// The paths of objects whose members have positions.
+    pub(crate) keyed: BTreeSet<String>,
 }
 
 impl Layout {
@@ -71,6 +73,21 @@ impl Layout {
                         format!("several lists have positions: {}", listed(&lists)),
                         format!("choose one: --list {}", shown(first)),
                     ));
+                }
+                [] if !has_position && is_one_object => {
+                    if let Some(first) = clues.keyed.first() {
+                        return Err(Error::unsettled(
+                            format!(
+                                "the file has no list of rows, but records under their ids in {}",
+                                listed(clues.keyed.iter().map(|path| if path == "." {
+                                    "itself"
+                                } else {
+                                    path
+                                }))
+                            ),
+                            format!("read each of them as a row: --list {}", shown(first)),
+                        ));
+                    }
                 }
                 _ => {}
             }

@@ -40,7 +40,7 @@ mod record;
 mod writer;
 
 pub use coverage::{Coverage, Exported};
-pub use error::Error;
+pub use error::{Error, in_quotes};
 pub use findings::{Column, counted, describe};
 pub use options::{
     DecimalMark, Dialect, FileFormat, HeightUnit, Mapping, Options, encoding, is_gzip,

@@ -14,7 +14,7 @@ use crate::bytes::{Bytes, CONVERT};
 use crate::columns::Columns;
 use crate::coverage::Coverage;
 use crate::error::{Error, Fault, quoted, shown};
-use crate::findings::Column;
+use crate::findings::{Column, Event};
 use crate::json::{self, Json};
 use crate::layout::Layout;
 use crate::names::Field;
@@ -47,6 +47,8 @@ pub struct Plan {
     layout: Layout,
     /// Names of optional fields that never hold such a value.
     misnamed: BTreeSet<String>,
+    /// Whether `{}` under `tags` stands among objects.
+    has_tag_objects: bool,
 }
 
 /// What is known of a file that was read to its end.
@@ -95,6 +97,8 @@ pub fn survey<'a, T>(
             if numbers.has_asked && numbers.seen.comma {
                 next.marks = numbers.seen;
             }
+            next.has_tag_objects |=
+                [Event::TagsObject, Event::EmptyBraces].iter().all(|it| findings.has_counted(*it));
             next.misnamed.extend(findings.misnamed.keys().cloned());
         }
         if next == plan || passes == PASSES_MAX {
@@ -167,6 +171,8 @@ impl<'a> Reader<'a> {
             None if json::is_by_line(head, &columns) => FileFormat::Ndjson,
             None => FileFormat::Geojson,
         };
+        let mut keyed = BTreeSet::new();
+        json::keyed::find("", head.trim_ascii_start(), &columns, &mut keyed);
         let list = options.mapping.list.as_deref().or(plan.layout.list.as_deref());
         let records = match format {
             FileFormat::Csv | FileFormat::Tsv | FileFormat::Kml if list.is_some() => {
@@ -177,7 +183,10 @@ impl<'a> Reader<'a> {
             FileFormat::Geojson => Records::Json(Json::new(false, list)),
             FileFormat::Ndjson => Records::Json(Json::new(json::is_by_line(head, &columns), list)),
         };
-        Ok(Self { options, plan, format, text, records, anchors: Anchors::new(columns, numbers) })
+        let mut anchors = Anchors::new(columns, numbers);
+        anchors.has_tag_objects = plan.has_tag_objects;
+        anchors.findings.clues.keyed = keyed;
+        Ok(Self { options, plan, format, text, records, anchors })
     }
 
     /// SHA-256 of the unpacked bytes read so far and of the options. At the end of the file it is equal

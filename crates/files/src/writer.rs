@@ -137,7 +137,7 @@ fn is_formula(text: &str) -> bool {
 /// Whether a tag may stand among others with `;` between them. Otherwise they are a JSON list.
 fn is_plain(tag: &str) -> bool {
     !tag.contains(';')
-        && !tag.starts_with(['[', '(', ESCAPE])
+        && !tag.starts_with(['[', '(', '{', ESCAPE])
         && tag.trim() == tag
         && !is_formula(tag)
 }

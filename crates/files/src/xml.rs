@@ -14,7 +14,7 @@ use quick_xml::XmlVersion;
 use quick_xml::escape::resolve_xml_entity;
 use quick_xml::events::{BytesRef, BytesStart, Event};
 
-use crate::error::{Error, Fault, LISTED_MAX, listed, quoted, shown};
+use crate::error::{Error, Fault, LISTED_MAX, in_quotes, listed, quoted, shown};
 use crate::findings::{Findings, counted};
 use crate::options::{FileFormat, Mapping};
 use crate::text::Text;
@@ -255,7 +255,7 @@ impl Xml {
         let is_outside = |link: &&String| !inside.contains(link.trim_start_matches("./"));
         if self.links.iter().any(|link| is_outside(&link)) || self.links.len() == LINKS_MAX {
             // Whole, so that they can be downloaded.
-            let mut links = self.links.iter().filter(is_outside).map(|link| format!("{link:?}"));
+            let mut links = self.links.iter().filter(is_outside).map(|link| in_quotes(link));
             let first = links.by_ref().take(LISTED_MAX).collect::<Vec<_>>().join(", ");
             let more = Some(links.count()).filter(|more| *more != 0);
             let more = more.map(|more| format!(" and {more} more")).unwrap_or_default();

@@ -70,8 +70,8 @@ pub(super) struct ReadingArgs {
     /// Heights that mean unknown, such as -9999
     #[arg(long, value_name = "NUMBER,...", value_delimiter = ',', allow_hyphen_values = true, value_parser = number, help_heading = HEADING)]
     no_data_height: Vec<String>,
-    /// JSON: the list of rows, such as data.stations, or . for the values at the top. GPX: wpt, rtept or
-    /// trkpt [default: detected; wpt]
+    /// JSON: the list of rows or the object that has them under their ids, such as data.stations, or . for
+    /// the values at the top. GPX: wpt, rtept or trkpt [default: detected; wpt]
     #[arg(long, value_name = "PATH", help_heading = HEADING)]
     list: Option<String>,
     /// Swap latitude and longitude, for a file that has them reversed

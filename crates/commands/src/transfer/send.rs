@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anchorhold_client::v1::batch_create_anchors_result::Result as Created;
 use anchorhold_client::v1::batch_get_anchors_result::Result as Got;
 use anchorhold_client::{Client, ClientError, Reason, v1};
-use anchorhold_files::counted;
+use anchorhold_files::{counted, in_quotes};
 use anchorhold_model::{AccountNumber, AnchorId, RequestId};
 use anchorhold_proto::convert;
 use anyhow::{Context as _, bail};
@@ -402,7 +402,7 @@ impl Sender {
     fn tell_alias_conflicts(&self, anchors: &[&v1::Anchor]) {
         for v1::Anchor { id, alias, .. } in anchors {
             if self.conflicts_seen.fetch_add(1, Ordering::Relaxed) < CONFLICTS_NAMED_MAX {
-                output::tell(&format!("{id}: another anchor has its alias {alias:?}"));
+                output::tell(&format!("{id}: another anchor has its alias {}", in_quotes(alias)));
             }
         }
     }

@@ -15,7 +15,7 @@ use std::time::UNIX_EPOCH;
 
 use anchorhold_client::v1::batch_get_anchors_result::Result as Got;
 use anchorhold_client::{Client, ClientError, Reason, v1};
-use anchorhold_files::{Coverage, Error, Exported, Plan, Reader};
+use anchorhold_files::{Coverage, Error, Exported, Plan, Reader, in_quotes};
 use anchorhold_model::AnchorId;
 use anchorhold_model::cover::DRIFT_M_MAX;
 use anchorhold_proto::convert::{AnchorDraft, alias_ref};
@@ -114,14 +114,15 @@ impl Compared {
             Outcome::Expired => self.expired += 1,
             Outcome::Outdated => {
                 self.changes.outdated += 1;
-                let problem = format!("the anchor {alias:?} was changed after the export");
+                let problem =
+                    format!("the anchor {} was changed after the export", in_quotes(alias));
                 keep(&mut self.outdated, problem);
             }
             Outcome::Deleted => {
                 self.deleted.insert(alias.clone());
                 keep(
                     &mut self.first_deleted,
-                    format!("the anchor {alias:?} was deleted after the export"),
+                    format!("the anchor {} was deleted after the export", in_quotes(alias)),
                 );
             }
             Outcome::Bad(problem) => {
@@ -222,8 +223,8 @@ impl Updater<'_> {
             }
             let outcome = match (row.anchor.pose, is_deleted) {
                 (None, _) => Outcome::Bad(format!(
-                    "no anchor has the alias {:?}, and a new one needs a position",
-                    row.anchor.alias
+                    "no anchor has the alias {}, and a new one needs a position",
+                    in_quotes(&row.anchor.alias)
                 )),
                 (Some(_), true) => Outcome::Deleted,
                 (Some(_), false) => Outcome::Missing,

@@ -4,6 +4,7 @@
 use anchorhold_model::audience::{CREATOR_ENTRY, GROUP_PREFIX};
 use anchorhold_proto::convert::{audience_from_wire, group_name_mistake};
 
+use super::{list, sql_list};
 use crate::error::{Fault, quoted};
 use crate::value::Value;
 
@@ -23,9 +24,30 @@ pub(super) fn is_meant(value: &Value<'_>) -> bool {
 
 /// A list in an export is taken as it is: the API allows any name.
 pub(super) fn read(value: &Value<'_>, is_export: bool) -> Result<Vec<String>, Fault> {
-    let list = super::list::items(value)?;
-    let is_exact = is_export && list.is_some();
-    let mut entries = list.unwrap_or_else(|| split(value.as_str()));
+    let text = value.as_str().trim();
+    let typed = || checked(value, split(text), false);
+    match (list::items_of_program(value), sql_list::items(text)) {
+        (Ok(Some(entries)), _) => checked(value, entries, is_export),
+        (Ok(None), None) => typed(),
+        (Err(fault), None) => Err(fault),
+        (Err(_), Some(entries)) => checked(value, entries, is_export),
+        // A database quotes a name with a space or a comma. Without quotes, a person may have typed the list.
+        (Ok(None), Some(entries)) if text.contains(QUOTES) => {
+            checked(value, entries, is_export).or_else(|_| typed())
+        }
+        (Ok(None), Some(entries)) if text.contains(';') => {
+            typed().or_else(|_| checked(value, entries, false))
+        }
+        (Ok(None), Some(entries)) => checked(value, entries, false).or_else(|_| typed()),
+    }
+}
+
+/// Unless `is_exact`, refuses names that were probably mistyped.
+fn checked(
+    value: &Value<'_>,
+    mut entries: Vec<String>,
+    is_exact: bool,
+) -> Result<Vec<String>, Fault> {
     entries.retain(|entry| !entry.is_empty());
     let bad = |problem: &dyn std::fmt::Display| {
         Fault::row(format!("{problem}, in the audience {}", quoted(value.as_str())))
@@ -39,7 +61,7 @@ pub(super) fn read(value: &Value<'_>, is_export: bool) -> Result<Vec<String>, Fa
 }
 
 /// Splits at `;`, and at each comma before another entry: other commas are part of a name, as in LDAP. Also
-/// reads the lists of PostgreSQL, and Python's sets and tuples.
+/// reads such a text in brackets, and Python's sets and tuples.
 fn split(text: &str) -> Vec<String> {
     let text = text.trim();
     let inside = |(open, close)| text.strip_prefix(open)?.strip_suffix(close);

@@ -5,14 +5,24 @@
 //! | JSON | `["pump", "valve"]` |
 //! | Python; NumPy, and so GeoPandas | `['pump', 'valve']`; `['pump' 'valve']`, `[0. 0. 0. 1.]` |
 //! | GDAL, for a format without lists | `(2:pump,valve)` |
+//! | DuckDB; PostgreSQL | `[pump, 'a:b']`; `{pump,"a b"}`: see [`sql_list`] |
 
 use std::str::Chars;
 
+use super::sql_list;
 use crate::error::{Fault, quoted};
 use crate::value::Value;
 
 /// The items of a list, or `None` if the value is no list. A list whose items are in doubt is a fault.
 pub(super) fn items(value: &Value<'_>) -> Result<Option<Vec<String>>, Fault> {
+    match (items_of_program(value), sql_list::items(value.as_str().trim())) {
+        (Ok(None) | Err(_), Some(items)) => Ok(Some(items)),
+        (items, _) => items,
+    }
+}
+
+/// [`items`] without the lists of SQL.
+pub(super) fn items_of_program(value: &Value<'_>) -> Result<Option<Vec<String>>, Fault> {
     if let Some(list) = value.list() {
         return Ok(Some(list.iter().map(Value::to_text).collect()));
     }
@@ -33,7 +43,7 @@ pub(super) fn items(value: &Value<'_>) -> Result<Option<Vec<String>>, Fault> {
     if rest.trim_start().starts_with(['\'', '"']) {
         return inside.and_then(python_strings).map(Some).ok_or_else(unreadable);
     }
-    let words = inside.map(|it| Vec::from_iter(it.split_whitespace().map(str::to_owned)));
+    let words = inside.map(|it| Vec::from_iter(it.split_ascii_whitespace().map(str::to_owned)));
     Ok(words.filter(|words| words.iter().all(|word| word.parse::<f64>().is_ok())))
 }
 

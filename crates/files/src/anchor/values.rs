@@ -140,14 +140,6 @@ pub(super) fn creator(value: &Value<'_>) -> Result<String, Fault> {
     Ok(creator)
 }
 
-/// The items of a list, or of a text with `;` between them. Under the header of `export`, a text in
-/// parentheses is no list of GDAL.
-pub(super) fn entries(value: &Value<'_>, has_export_header: bool) -> Result<Vec<String>, Fault> {
-    let text = value.as_str();
-    let items = if has_export_header && text.starts_with('(') { None } else { list::items(value)? };
-    Ok(items.unwrap_or_else(|| text.split(';').map(|entry| entry.trim().to_owned()).collect()))
-}
-
 pub(super) fn links(value: &Value<'_>) -> Result<Vec<v1::Link>, Fault> {
     let links: Vec<LinkRecord> = serde_json::from_str(value.as_str()).map_err(|_| {
         Fault::row("the links are not a JSON list of objects with anchor_id, x_m, y_m and z_m")

@@ -3,8 +3,8 @@
 //! The text is any number of values. A list gives its items. An object gives the items of its
 //! `features` or of a like member; any other object is one record.
 
-use super::list;
 use super::scan::{Scanned, Scanner, too_deep};
+use super::{keyed, list};
 use crate::columns::Columns;
 use crate::error::{Error, quoted};
 use crate::geometry::check_crs;
@@ -162,6 +162,7 @@ impl Object {
             if self.is_first {
                 let name: String = serde_json::from_slice(&key).unwrap_or_default();
                 list::find(&name, &value, columns, &mut clues.outer_lists);
+                keyed::find(&name, &value, columns, &mut clues.keyed);
             }
             read?;
             self.length += key.len() + value.len() + 4;

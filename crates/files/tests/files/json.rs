@@ -1,6 +1,6 @@
 //! The layouts of JSON, and GeoJSON's geometries.
 
-use anchorhold_files::FileFormat;
+use anchorhold_files::{FileFormat, Mapping};
 
 use crate::{file, geojson, ndjson};
 
@@ -113,4 +113,52 @@ fn nested_positions_and_the_json_of_the_api_are_read() {
         .column("lat", "at.n")
         .column("lon", "at.e")
         .gives(&["1: 1 2 0"]);
+}
+
+#[test]
+fn records_under_their_ids_are_rows_if_the_flag_names_their_object() {
+    let list = |path: &'static str| move |it: &mut Mapping| it.list = Some(path.to_owned());
+    let notes =
+        "{\n\"-Nk3a\": {\"lat\": 1, \"lng\": 2},\n\"center\": {\"id\": 7, \"lat\": 3, \"lng\": 4}}";
+    let rows = ["2: 1 2 0 id=-Nk3a", "3: 3 4 0 id=7"];
+    for (text, path) in [
+        (format!(r#"{{"notes": {notes}}}"#), "notes"),
+        (
+            format!(r#"{{"users": {{"a": {{"b": 1}}}}, "app": {{"v": 1, "notes": {notes}}}}}"#),
+            "app.notes",
+        ),
+        (notes.replace("center", "b"), "."),
+    ] {
+        for format in [None, Some(FileFormat::Geojson), Some(FileFormat::Ndjson)] {
+            let flag = format!("--list {path}");
+            file(format, text.replace('\n', "")).fails_with(&[&flag]);
+            file(format, &text)
+                .fails_with(&[&flag])
+                .mapping(list("other"))
+                .fails_with(&[&format!("positions in \"{path}\"")])
+                .mapping(list(path))
+                .gives(&rows)
+                .column("alias", "id")
+                .gives(&["2: 1 2 0 alias:-Nk3a", "3: 3 4 0 alias:7"]);
+        }
+    }
+    let named = |notes: &str| geojson(format!(r#"{{"notes": {notes}}}"#)).mapping(list("notes"));
+    named("{}").gives(&[]);
+    named(&format!(r#"{{"a": {POINT}, "b": [1], "c": {{"id": null, "lat": 1, "lon": 2}}}}"#))
+        .gives(&["1: 1 2 3 id=a", "1! not a JSON object", "1: 1 2 0 id=c"]);
+    named(r#"{"a": {"n": 1, "e": 2}}"#)
+        .column("lat", "n")
+        .column("lon", "e")
+        .gives(&["1: 1 2 0 id=a"]);
+    let record = |id| format!(r#""{id}": {{"lat": 1, "lon": 2, "a": "{}"}}"#, "x".repeat(2_000));
+    let long = format!(r#"{{"notes": {{{}}}}}"#, Vec::from_iter((0..600).map(record)).join(","));
+    let long = file(None, long).fails_with(&["--list notes"]).mapping(list("notes"));
+    assert_eq!(long.read().unwrap().0.iter().filter(|row| row.anchor.is_ok()).count(), 600);
+}
+
+#[test]
+fn a_single_record_with_a_nested_position_is_one_row() {
+    let text = r#"{"location": {"lat": 1, "lon": 2}, "exit": {"lat": 3, "lon": 4}}"#;
+    let row = [r#"1: 1 2 0 exit={"lat":3,"lon":4}"#];
+    geojson(text).gives(&row).mapping(|it| it.list = Some(".".to_owned())).gives(&row);
 }

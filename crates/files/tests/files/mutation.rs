@@ -10,11 +10,12 @@ use crate::markup::{GPX, KML, Packing, zip};
 use crate::round_trip::{FORMATS, export};
 use crate::{cases, file, gzip, utf16};
 
-const SAMPLES: [&str; 9] = [
+const SAMPLES: [&str; 10] = [
     KML,
     KML,
     GPX,
     GPX,
+    "{\"a\":{\"x\":{\"lat\":1,\"lon\":2,\"tags\":\"[b, 'c:d']\"},\"y\":{\"audience\":\"{creator}\"}}}",
     "{\"a\":{\"crs\":null,\"b\":[{\"c\":[{\"緯度\":1,\"経度\":2}]},[]]}}",
     "Title\nname;shape;geom2\nX;POINT (2 1 -999);(1.5, 2)\n",
     "sep=;\nTitle\nWKT;ele;quality;expire_time\nSRID=4326;POINT Z (2 1 3);1.234,5 m;0,5;2030-01-01 10:00:00+0100\n",

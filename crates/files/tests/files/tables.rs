@@ -136,3 +136,21 @@ fn without_a_header_the_delimiter_that_gives_a_position_wins() {
         csv(text).dialect(|it| it.header = Some("name,lon,lat".into())).gives(&[row]);
     }
 }
+
+#[test]
+fn a_message_shows_names_so_that_they_can_be_copied() {
+    for [north, east] in [
+        ["अक्षांश", "देशांतर"],
+        ["เส้นรุ้ง", "เส้นแวง"],
+        ["அட்சரேகை", "தீர்க்கரேகை"],
+        ["عرض\u{200c}ها", "e\u{301}'s"],
+    ] {
+        csv(format!("{north},{east}\n1,2\n"))
+            .fails_with(&[north, east])
+            .column("latitude", north)
+            .column("longitude", east)
+            .gives(&["2: 1 2 0"]);
+    }
+    csv("a\u{202e}b,c\u{1b}d,e\u{2066}\\\n1,2,3\n")
+        .fails_with(&[r#""a\u{202e}b", "c\u{1b}d", "e\u{2066}\\""#]);
+}

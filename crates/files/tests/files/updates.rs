@@ -180,3 +180,10 @@ fn another_programs_etag_does_not_make_an_export() {
     assert!(apply(changes("33a64df5"), &stored_in(1, "1-5")).1.exported().is_none());
     assert!(apply(changes("1-4"), &stored_in(1, "1-5")).1.exported().is_some());
 }
+
+#[test]
+fn empty_braces_remove_the_stored_tags_unless_they_stand_among_objects() {
+    check(csv("no,tags\n7,{}\n8,{a}\n"), &format!("1 2 3 {KEPT} a=x b=y"));
+    check(csv("no,tags\n7,{}\n8,\"{\"\"a\"\":1}\"\n"), &format!("1 2 3 {KEPT} #t a=x b=y"));
+    check(ndjson(r#"{"no": 7, "tags": {}}"#), &format!("1 2 3 {KEPT} #t a=x b=y"));
+}

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_client::{Client, v1};
-use anchorhold_files::counted;
+use anchorhold_files::{counted, in_quotes};
 use anchorhold_model::Alias;
 use anchorhold_proto::convert::alias_ref;
 
@@ -47,7 +47,10 @@ impl Remarks {
 
     /// Notes that a row with a new alias was exported from an anchor that exists.
     pub(super) fn note_original(&mut self, row: &Row, original: &v1::Anchor) {
-        self.note_alias(row, &format!("the anchor with the row's id has {:?}", original.alias));
+        self.note_alias(
+            row,
+            &format!("the anchor with the row's id has {}", in_quotes(&original.alias)),
+        );
     }
 
     /// Looks for anchors that have the new aliases of these rows in another spelling.
@@ -63,7 +66,9 @@ impl Remarks {
         });
         let (rows, ids): (Vec<&&Row>, Vec<String>) = others.unzip();
         for (row, found) in rows.into_iter().zip(get(client, ids).await?) {
-            found.inspect(|it| self.note_alias(row, &format!("an anchor has {:?}", it.alias)));
+            found.inspect(|it| {
+                self.note_alias(row, &format!("an anchor has {}", in_quotes(&it.alias)))
+            });
         }
         Ok(())
     }
@@ -74,16 +79,18 @@ impl Remarks {
             return;
         }
         self.aliases.push(format!(
-            "the alias {:?} on line {} is new, but {other}; if that one is meant, spell it so",
-            row.anchor.alias, row.line
+            "the alias {} on line {} is new, but {other}; if that one is meant, spell it so",
+            in_quotes(&row.anchor.alias),
+            row.line
         ));
     }
 
     /// One sentence each.
     pub(in crate::transfer) fn notices(&self) -> Vec<String> {
         let names = self.names.iter().map(|((own, stored), line)| {
+            let (own, stored) = (in_quotes(own), in_quotes(stored));
             format!(
-                "{own:?} is another property than the stored {stored:?}, which keeps its value (the \
+                "{own} is another property than the stored {stored}, which keeps its value (the \
                  first on line {line}); if that one is meant, rename the column"
             )
         });
@@ -94,8 +101,9 @@ impl Remarks {
             )
         });
         let public = self.made_public.iter().map(|(count, alias, line)| {
+            let alias = in_quotes(alias);
             format!(
-                "an empty cell removes the audience, which makes {} public (the first is {alias:?} on \
+                "an empty cell removes the audience, which makes {} public (the first is {alias} on \
                  line {line}); --column audience= keeps the stored audiences",
                 counted(*count, "anchor")
             )
