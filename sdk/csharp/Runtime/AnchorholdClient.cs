@@ -91,7 +91,7 @@ namespace Anchorhold
         /// <summary>Counts the matching anchors through all pages. The result has the Count, and the Groups in the order of their keys.</summary>
         public async Task<CountAnchorsResponse> CountAnchorsAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default)
         {
-            var (next, count) = (Json.Copy(request ?? new CountAnchorsRequest()), 0UL);
+            var (next, count) = (await Cluster.ForEveryNodeAsync(request ?? new(), cancel).ConfigureAwait(false), 0UL);
             var groups = new SortedDictionary<string, AnchorGroup>(StringComparer.Ordinal);
             do
             {
@@ -120,8 +120,8 @@ namespace Anchorhold
         /// One page of <see cref="CountAnchorsAsync"/>, with a token as in <see cref="ListAnchorsPageAsync"/>. A group can be
         /// on several pages, so add them up.
         /// </summary>
-        public Task<CountAnchorsResponse> CountAnchorsPageAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default) =>
-            CallAsync(Methods.CountAnchors, request ?? new CountAnchorsRequest(), cancel);
+        public async Task<CountAnchorsResponse> CountAnchorsPageAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default) =>
+            await CallAsync(Methods.CountAnchors, await Cluster.ForEveryNodeAsync(request ?? new(), cancel).ConfigureAwait(false), cancel).ConfigureAwait(false);
 
         /// <summary>Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers.</summary>
         public async Task<IReadOnlyList<LocatedAnchor>> LocateAsync(LocateRequest request, CancellationToken cancel = default)

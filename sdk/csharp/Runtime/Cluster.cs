@@ -2,6 +2,7 @@
 #nullable enable
 using System;
 using System.Collections.Generic;
+using System.Text.RegularExpressions;
 using System.Threading;
 using System.Threading.Tasks;
 using Anchorhold.Api;
@@ -25,6 +26,9 @@ namespace Anchorhold
         /// <summary>Every node has TimeS and Evidence.</summary>
         internal bool HasFormat6 => Features.Contains("format-6");
 
+        /// <summary>Every node reads a quoted key in GroupBy.</summary>
+        internal bool HasFormat9 => Features.Contains("format-9");
+
         /// <summary>Every node takes JPEG. Before format 4, the next call may reach a node of 0.2.0.</summary>
         internal bool TakesJpeg => HasFormat4 && Features.Contains("jpeg");
     }
@@ -33,6 +37,7 @@ namespace Anchorhold
     {
         private const int JpegQuality = 70;
         private static readonly Method<JObject, ServerInfo> GetServerInfo = new("/anchorhold.admin.v1.ClusterService/GetServerInfo", false);
+        private static readonly Regex QuotedKey = new(@"^properties\.([""'])((?:\\[""'\\/bfnrtu]|(?!\1)[^\\])+)\1\z");
 
         private readonly AnchorholdClient client;
         private readonly JpegEncoder? encode;
@@ -45,6 +50,32 @@ namespace Anchorhold
         public async Task<ServerInfo> InfoAsync(CancellationToken cancel)
         {
             if (known is { Item1: var last, Item2: var time } && (last.HasFormat6 || now() < time + Transport.Recheck)) return last;
+            return await AskAsync(cancel).ConfigureAwait(false);
+        }
+
+        /// <summary>Release 0.7.0 takes the quotes in GroupBy as a part of the key. So a simple key loses them, and any other needs format 9.</summary>
+        public async Task<CountAnchorsRequest> ForEveryNodeAsync(CountAnchorsRequest request, CancellationToken cancel)
+        {
+            var (copy, quoted) = (Json.Copy(request), QuotedKey.Match(request.GroupBy ?? ""));
+            if (!quoted.Success) return copy;
+            var plain = "properties." + quoted.Groups[2].Value;
+            if (!plain.Contains('\\') && !QuotedKey.IsMatch(plain)) copy.GroupBy = plain;
+            else if (known is not { Item1: { HasFormat9: true } } && !(await AskAsync(cancel).ConfigureAwait(false)).HasFormat9)
+            {
+                throw new AnchorholdException(new Failure
+                {
+                    Code = "failed_precondition",
+                    Reason = Reasons.NotFinalized,
+                    Message = "grouping by a key that has quotes or escapes needs release 0.8.0: upgrade all nodes, then run `anchorhold cluster finalize`",
+                    Retry = "never",
+                    Outcome = "not_applied",
+                });
+            }
+            return copy;
+        }
+
+        private async Task<ServerInfo> AskAsync(CancellationToken cancel)
+        {
             var info = new ServerInfo();
             try
             {

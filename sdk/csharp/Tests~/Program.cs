@@ -38,6 +38,31 @@ var tests = new Dictionary<string, Func<Task>>
             Equal(script.Select(_ => error.RequestId), node.Requests.Select(it => it.Body["requestId"]));
         }
     },
+    ["no count is sent that release 0.7.0 would misread"] = async () =>
+    {
+        var node = new Node(Reply("{}")) { Features = "'format-6', 'format-8'" };
+        var client = node.Client();
+        var plain = new[] { "Asset Type", "5\"", "'a' or 'b'", "''", @"'\d'", "'a'\n" }.Select(key => (key, key));
+        var newer = new[] { "'\"a\"'", "\"caf\\u00e9\"" };
+        foreach (var count in new Func<CountAnchorsRequest, CancellationToken, Task>[] { client.CountAnchorsAsync, client.CountAnchorsPageAsync })
+        {
+            foreach (var (key, sent) in new[] { ("\"Asset Type\"", "Asset Type"), ("'a:b'", "a:b"), ("\"'s\"", "'s") }.Concat(plain))
+            {
+                var request = new CountAnchorsRequest { GroupBy = "properties." + key };
+                await count(request, default);
+                Equal(("properties." + sent, "properties." + key), ((string?)node.Requests[^1].Body["groupBy"], request.GroupBy));
+            }
+            node.Requests.Clear();
+            foreach (var key in newer)
+            {
+                var error = await Throws<AnchorholdException>(() => count(new() { GroupBy = "properties." + key }, default));
+                Equal((Reasons.NotFinalized, 0), (error.Reason, node.Requests.Count));
+            }
+        }
+        node.Features += ", 'format-9'";
+        foreach (var key in newer) await client.CountAnchorsAsync(new() { GroupBy = "properties." + key });
+        Equal(newer.Select(key => "properties." + key), node.Requests.Select(it => (string?)it.Body["groupBy"]));
+    },
     ["the pages of a count are added up"] = async () =>
     {
         var node = new Node(

@@ -51,6 +51,26 @@ class Scripted(unittest.TestCase):
         node.features.append("format-8")
         self.assertEqual(list(client.list_anchors(filter=tagged)), [])
 
+    def test_no_count_is_sent_that_release_0_7_would_misread(self):
+        node = FakeNode(pb.CountAnchorsResponse(), features=["format-8"])
+        client = self.connect(node)
+        calls = client.count_anchors, client.count_anchors_page
+        simple = {'"Asset Type"': "Asset Type", "'a:b'": "a:b", '"\'s"': "'s"}
+        plain = "Asset Type", '5"', "'a' or 'b'", "''", r"'\d'", "'a'\n"
+        newer = "'\"a\"'", r'"caf\u00e9"'
+        for call in calls:
+            for key, sent in (simple | {it: it for it in plain}).items():
+                call(group_by=f"properties.{key}")
+                self.assertEqual(node.requests.pop().group_by, f"properties.{sent}")
+            for key in newer:
+                with self.assertRaisesRegex(ah.FailedPrecondition, "cluster finalize"):
+                    call(group_by=f"properties.{key}")
+        self.assertEqual(node.requests, [])
+        node.features.append("format-9")
+        for key in newer:
+            client.count_anchors(group_by=f"properties.{key}")
+            self.assertEqual(node.requests.pop().group_by, f"properties.{key}")
+
     def test_the_pages_of_a_count_are_added_up(self):
         def page(count, token, **mean):
             group = {"key": "0/0/0", "count": count, "mean_position": mean}

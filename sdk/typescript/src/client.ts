@@ -1,7 +1,7 @@
 import type {
   Anchor, CountAnchorsRequest, ListAnchorsRequest, ListAnchorsResponse, LocatedAnchor, LocateRequest, Methods, WatchRequest, WatchResponse,
 } from "./api.gen.js";
-import { addPage, type CountPage, type Counts } from "./count.js";
+import { addPage, type CountPage, type Counts, forEveryNode } from "./count.js";
 import { anchorOf } from "./error.js";
 import { Cluster } from "./features.js";
 import type { AnyFrame } from "./frames.js";
@@ -86,7 +86,7 @@ export class Client {
     const counts: Counts = { count: 0, groups: new Map() };
     let pageToken = request.pageToken;
     do {
-      const page = await this.call("CountAnchors", { ...request, pageToken }, options);
+      const page = await this.call("CountAnchors", await forEveryNode(this.cluster, { ...request, pageToken }, options), options);
       addPage(counts, page);
       pageToken = page.nextPageToken;
     } while (pageToken);
@@ -95,7 +95,7 @@ export class Client {
 
   /** One page of `countAnchors`, with a token as in `listAnchorsPage`. A group can be on several pages, so add them up. */
   async countAnchorsPage(request: Init<CountAnchorsRequest> = {}, options?: CallOptions): Promise<CountPage> {
-    const page = await this.call("CountAnchors", request, options);
+    const page = await this.call("CountAnchors", await forEveryNode(this.cluster, request, options), options);
     const counts: CountPage = { count: 0, groups: new Map(), nextPageToken: page.nextPageToken };
     addPage(counts, page);
     return counts;

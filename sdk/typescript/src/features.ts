@@ -14,6 +14,8 @@ export interface Features {
   hasFormat5: boolean;
   /** Every node has `timeS` and `evidence`. */
   hasFormat6: boolean;
+  /** Every node reads a quoted key in `groupBy`. */
+  hasFormat9: boolean;
   /** Every node takes JPEG. Before format 4, the next call may reach a node of 0.2.0. */
   takesJpeg: boolean;
 }
@@ -26,6 +28,17 @@ export class Cluster {
   /** Asks a node once, and again from time to time until the cluster is upgraded. */
   async features(options: CallOptions): Promise<Features> {
     if (this.known && (this.known.features.hasFormat6 || performance.now() < this.known.time + RECHECK_MS)) return this.known.features;
+    return this.ask(options);
+  }
+
+  /** Rejects with NOT_FINALIZED unless every node has format 9. Asks a node until one has said so. */
+  async requireFormat9(feature: string, options: CallOptions): Promise<void> {
+    if (this.known?.features.hasFormat9 || (await this.ask(options)).hasFormat9) return;
+    const message = `${feature} needs release 0.8.0: upgrade all nodes, then run \`anchorhold cluster finalize\``;
+    throw new AnchorholdError({ code: "failed_precondition", reason: "NOT_FINALIZED", message, retry: "never", outcome: "not_applied" });
+  }
+
+  private async ask(options: CallOptions): Promise<Features> {
     const info = await this.transport.unary("GetServerInfo", {}, options).catch((error: unknown) => {
       // A proxy may refuse the administrator's package.
       if (error instanceof AnchorholdError && error.code === "unknown" && error.failure.retry === "never") return {};
@@ -33,7 +46,8 @@ export class Cluster {
     });
     const { features = [] } = info as { features?: string[] };
     const [hasFormat4, hasFormat5, hasFormat6] = [features.includes("format-4"), features.includes("format-5"), features.includes("format-6")];
-    this.known = { features: { hasFormat4, hasFormat5, hasFormat6, takesJpeg: hasFormat4 && features.includes("jpeg") }, time: performance.now() };
+    const [hasFormat9, takesJpeg] = [features.includes("format-9"), hasFormat4 && features.includes("jpeg")];
+    this.known = { features: { hasFormat4, hasFormat5, hasFormat6, hasFormat9, takesJpeg }, time: performance.now() };
     return this.known.features;
   }
 

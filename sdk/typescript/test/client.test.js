@@ -226,6 +226,26 @@ test("images and projections of WebXR are converted", () => {
   assert.deepEqual(fromBase64(toBase64(bytes)), bytes);
 });
 
+test("no count is sent that release 0.7.0 would misread", async (t) => {
+  const features = ["format-6", "format-8"];
+  const { client, requests } = await scripted(t, [{ count: "0", groups: [], nextPageToken: "" }], { features });
+  const plain = ["Asset Type", '5"', "'a' or 'b'", "''", "'\\d'", "'a'\n"].map((key) => [key, key]);
+  const newer = [`'"a"'`, '"caf\\u00e9"'];
+  for (const method of ["countAnchors", "countAnchorsPage"]) {
+    for (const [key, sent] of [['"Asset Type"', "Asset Type"], ["'a:b'", "a:b"], [`"'s"`, "'s"], ...plain]) {
+      await client[method]({ groupBy: `properties.${key}` });
+      assert.equal(requests.pop().body.groupBy, `properties.${sent}`);
+    }
+    for (const key of newer) await assert.rejects(client[method]({ groupBy: `properties.${key}` }), { reason: "NOT_FINALIZED" });
+  }
+  assert.deepEqual(requests, []);
+  features.push("format-9");
+  for (const key of newer) {
+    await client.countAnchors({ groupBy: `properties.${key}` });
+    assert.equal(requests.pop().body.groupBy, `properties.${key}`);
+  }
+});
+
 test("the pages of a count are added up", async (t) => {
   const page = (count, latitudeDeg, longitudeDeg, nextPageToken) => (
     { count, groups: [{ key: "0/0/0", count, meanPosition: { latitudeDeg, longitudeDeg } }], nextPageToken }

@@ -165,6 +165,7 @@ class Call:
     def require_features(self, request: Message) -> None:
         """Raises NOT_FINALIZED if the cluster might ignore a part of `request`."""
         for feature, wanted, release in (
+            (_features.used_of_format_9(request), _features.FORMAT_9, "release 0.8.0"),
             (_features.used_of_format_8(request), _features.FORMAT_8, "a release after 0.6.0"),
             (_features.used_by(request), _features.FORMAT_4, "release 0.3.0"),
         ):
