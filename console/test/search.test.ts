@@ -45,6 +45,30 @@ await test("conditions in plain text are rewritten as an expression", () => {
   }
 });
 
+await test("a suggestion keeps parentheses and negations", () => {
+  for (const [text, expression] of [
+    ["(country=CH OR country=DE) AND tag:iata", '(properties.country = "CH" OR properties.country = "DE") AND tags:"iata"'],
+    ["(a=1 or (b=2 and c=3))", '(properties.a = "1" OR (properties.b = "2" AND properties.c = "3"))'],
+    ["country=CH AND NOT type=heliport", 'properties.country = "CH" AND NOT properties.type = "heliport"'],
+    ['country = "CH" AND NOT tag:iata', 'properties.country = "CH" AND NOT tags:"iata"'],
+    ["country not in (CH, DE)", 'NOT properties.country IN ("CH", "DE")'],
+    ["not type=heliport", 'NOT properties.type = "heliport"'],
+    ["not(a=1 or b=2) and c=3", 'NOT (properties.a = "1" OR properties.b = "2") AND properties.c = "3"'],
+    ["not tag:a,b", 'NOT (tags:"a" OR tags:"b")'],
+    ["notes==Zurich (ZRH)", 'properties.notes = "Zurich (ZRH)"'],
+    ['a==":)" and alias:*', 'properties.a = ":)" AND alias:*'],
+    ["properties.Asset Type==x", 'properties."Asset Type" = "x"'],
+  ] as const) assert.equal(suggestExpression(text), expression);
+});
+
+await test("nothing is suggested if a key or a value would take in more than was meant", () => {
+  for (const text of [
+    "(a=1 OR b=2", "a=1) AND (b=2", "a in (1, 2", "a in ()", "a in (1) b", 'a = "1" b', 'a = "1', '"a" b == 1', 'a in ("1" b)',
+    "a==1 or 2", "a==1 not b=2", "a==1 and b and c=2", "b and a==1", "a not == 1", "!a==1", "a==1 && -tag:b", "a==1 b in (2)",
+    "a==1 b:2", "a:1 b==2", "tag:a,b and c=1", "(a=1) b", "a==(1 or 2)",
+  ]) assert.equal(suggestExpression(text), undefined, text);
+});
+
 await test("a word within text stays text", () => {
   assert.equal(withinExpression('" OR \\'), String.raw`properties.name:"\" OR \\" OR alias:"\" OR \\"`);
   assert.equal(withinExpression("a".repeat(1100)), "");
