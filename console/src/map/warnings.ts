@@ -9,6 +9,7 @@ const DATE = /^\d{4}-\d\d-\d\d$/;
 const TIME_WITHOUT_OFFSET = /^\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:\d\d(\.\d+)?$/;
 const NUMBER = /^[-+]?(\d+\.?\d*|\.\d+)(e[-+]?\d+)?$/i;
 const USUAL_SIGNS: Record<string, string> = { "==": "=", "<>": "!=" };
+const EMPTY_SEARCH = 'every value contains the empty text, so FIELD:"" is true wherever the field is set: give a text to search for, or write FIELD:*';
 
 /** Each warning once, in the order of the text. */
 export function warningsAbout(expression: string): string[] {
@@ -25,6 +26,7 @@ export function warningsAbout(expression: string): string[] {
 /** `text` is as it stands between its quotes. */
 function warningAbout(field: string, sign: string, text: string): string | undefined {
   if (TIME_FIELD.test(field)) return aboutTime(field, sign, text);
+  if (sign === ":" && text === "" && field !== "tags") return EMPTY_SEARCH;
   if (text.startsWith("*") || text.endsWith("*")) return aboutStar(field, sign);
   if (!/^[<>]/.test(sign) || !NUMBER.test(text)) return undefined;
   return `"${text}" in quotes compares as text, where "10" is less than "3": to compare numbers, write ${text} without quotes`;

@@ -82,8 +82,10 @@ impl FilterArgs {
 
     fn warnings(&self) -> Vec<String> {
         let properties = self.property.iter().filter_map(|(name, value)| {
+            // In small letters, a keyword is ordinary text unless another comparison follows.
+            let before_sign = value.rsplit_once('=').unwrap_or_default().0.to_ascii_uppercase();
             let is_condition = value.starts_with(['=', ' ', '"', '\''])
-                || [" AND ", " OR "].iter().any(|keyword| value.contains(keyword));
+                || [" AND ", " OR "].iter().any(|it| value.contains(it) || before_sign.contains(it));
             let (part, text) = if name.ends_with(['<', '>', '!']) {
                 ("name", name)
             } else if is_condition {
@@ -397,6 +399,22 @@ mod tests {
         assert_eq!(ReadLevel::parse("local"), Ok(ReadLevel::Local));
         for wrong in ["bounded", "bounded:0", "fresh"] {
             assert!(ReadLevel::parse(wrong).is_err());
+        }
+    }
+
+    #[test]
+    fn a_property_with_two_conditions_gets_a_warning_in_any_case() {
+        for (property, count) in [
+            ("status=open AND site=A", 1),
+            ("status=open and site=A", 1),
+            ("status=open Or status=done", 1),
+            ("status=open OR done", 1),
+            ("name=Trinidad and Tobago", 0),
+            ("note=a=b and c", 0),
+            ("url=/?brand=a&color=b", 0),
+        ] {
+            let args = FilterArgs { property: vec![pair(property).unwrap()], ..Default::default() };
+            assert_eq!(args.warnings().len(), count, "{property}");
         }
     }
 

@@ -48,6 +48,11 @@ fn warning(field: &str, sign: &str, text: &str) -> Option<String> {
     if TIME_FIELDS.contains(&field) {
         return time_warning(field, sign, text);
     }
+    if sign == ":" && text.is_empty() && field != "tags" {
+        let warning = "every value contains the empty text, so FIELD:\"\" is true wherever the \
+                       field is set: give a text to search for, or write FIELD:*";
+        return Some(warning.to_owned());
+    }
     if !sign.is_empty() && (text.starts_with('*') || text.ends_with('*')) {
         let advice = match (field, sign) {
             ("tags", _) => ": write each tag in full, as in tags:\"a\" OR tags:\"b\"",
