@@ -2,7 +2,7 @@
 //! what became of each write.
 
 mod deposed_leader;
-mod large_maps;
+pub(crate) mod large_maps;
 mod missed_split;
 
 use std::sync::Arc;

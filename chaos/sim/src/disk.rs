@@ -68,6 +68,20 @@ impl Disk {
         self.size_bytes.store(fs.kept_bytes() + free_bytes, Ordering::Relaxed);
     }
 
+    /// Lets every write fail that needs space, also a checkpoint of the state, whatever is removed. Or ends that,
+    /// after which the disk needs a new size.
+    pub(crate) fn set_full(&self, is_full: bool) {
+        let fs = self.fs.lock();
+        fs.fill_at(if is_full { 0 } else { u64::MAX });
+        fs.set_space(Some(0));
+        self.state.lock().set_full(is_full);
+    }
+
+    /// The bytes of its files.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.fs.lock().kept_bytes()
+    }
+
     /// Puts an empty disk of the same size in its place. No process may run.
     pub(crate) fn replace(&self) -> std::io::Result<()> {
         *self.fs.lock() = MemoryFs::new();
@@ -203,7 +217,7 @@ impl OpenStores for SimStores {
     }
 
     fn used_bytes(&self, _data_dir: &Path) -> u64 {
-        self.world.sites[self.node].disk.fs.lock().kept_bytes()
+        self.world.sites[self.node].disk.used_bytes()
     }
 }
 

@@ -4,6 +4,7 @@
 //! what clients were told judge the whole history at its end.
 
 pub mod acknowledged_writes;
+pub mod deletes_free_space;
 pub mod election_safety;
 pub mod key_coverage;
 pub mod leader_completeness;

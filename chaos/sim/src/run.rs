@@ -1,6 +1,7 @@
 //! One run: from a seed to a verdict.
 
 mod recovery;
+mod full_disk;
 mod gray;
 mod lost_disk;
 mod missed_split;
@@ -282,6 +283,7 @@ impl Run {
         }
         if self.world.sizes.shards == SHARDS_FEW {
             self.replace_disk()?;
+            self.free_full_disk()?;
         }
         self.wait_for_silence()?;
         self.settle()

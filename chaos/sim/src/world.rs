@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use crate::client::large_maps::LargeMaps;
 use crate::disk::Disk;
 use crate::history::History;
 use crate::inbox::{Divide, Inbox};
@@ -81,6 +82,7 @@ pub(crate) struct World {
     /// Removals of a replica that were begun, and those that were finished.
     pub(crate) removals: AtomicUsize,
     pub(crate) removed: AtomicUsize,
+    pub(crate) large_maps: Mutex<Option<LargeMaps>>,
 }
 
 impl World {
@@ -108,6 +110,7 @@ impl World {
             merged: Mutex::default(),
             removals: AtomicUsize::new(0),
             removed: AtomicUsize::new(0),
+            large_maps: Mutex::default(),
         })
     }
 

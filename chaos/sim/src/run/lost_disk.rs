@@ -39,13 +39,7 @@ impl Run {
         while accepted.try_recv().is_err() {
             self.step()?;
         }
-        // Tasks end in an order that no seed decides, so the resets of their connections must get lost.
-        let others = (0..NODES).filter(|other| *other != lost).map(Host::Node);
-        let others = Vec::from_iter(others.chain([Host::Clients]));
-        others.iter().for_each(|other| self.make(Change::Drop(Host::Node(lost), *other)));
-        self.make(Change::Crash(lost));
-        self.step()?;
-        others.iter().for_each(|other| self.make(Change::Deliver(Host::Node(lost), *other)));
+        self.cut_power(lost)?;
         let replaced = self.world.sites[lost].disk.replace();
         replaced.map_err(|error| format!("cannot empty {}: {error}", node::host(lost)))?;
         self.world.invariants.lock().election_safety.saw_new_disk(lost);
@@ -56,11 +50,23 @@ impl Run {
             if run.are_level() { Ok(()) } else { Err("replicas differ".to_owned()) }
         })
     }
+
+    /// Crashes a node of a healed cluster.
+    pub(super) fn cut_power(&mut self, node: usize) -> Result<(), String> {
+        // Tasks end in an order that no seed decides, so the resets of their connections must get lost.
+        let others = (0..NODES).filter(|other| *other != node).map(Host::Node);
+        let others = Vec::from_iter(others.chain([Host::Clients]));
+        others.iter().for_each(|other| self.make(Change::Drop(Host::Node(node), *other)));
+        self.make(Change::Crash(node));
+        self.step()?;
+        others.iter().for_each(|other| self.make(Change::Deliver(Host::Node(node), *other)));
+        Ok(())
+    }
 }
 
 /// Sets a node's clock between those of the others. In a long run it may have drifted so far that the
 /// node counts as unhealthy, and such a node gets no replicas.
-fn set_clock(world: &Arc<World>, node: usize) {
+pub(super) fn set_clock(world: &Arc<World>, node: usize) {
     let wall = |node| SimClock { world: Arc::clone(world), node }.wall().0.cast_signed();
     let behind: i64 = (0..NODES).map(|other| wall(other) - wall(node)).sum();
     let others = i64::try_from(NODES - 1).unwrap_or(i64::MAX);
