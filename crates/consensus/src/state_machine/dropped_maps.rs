@@ -71,6 +71,11 @@ impl DroppedMaps {
         self.0.lock().removed.values().copied().collect()
     }
 
+    /// Whether an anchor's rows are those of a removed replica.
+    pub(crate) fn is_removed(&self, anchor: AnchorId) -> bool {
+        self.0.lock().removed.values().any(|range| range.contains_id(anchor))
+    }
+
     /// How many replicas [`Self::note_removed`] has been told of.
     pub(crate) fn removals(&self) -> u64 {
         self.0.lock().removals

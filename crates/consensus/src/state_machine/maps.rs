@@ -165,7 +165,7 @@ impl Maps {
 
     /// Has a file repaired. Returns whether its damage was unknown.
     pub(crate) fn note_damage(&self, anchor: AnchorId, file: MapRef) -> bool {
-        if self.dropped.removed_ranges().iter().any(|range| range.contains_id(anchor)) {
+        if self.dropped.is_removed(anchor) {
             return false;
         }
         let mut damaged = self.damaged.lock();

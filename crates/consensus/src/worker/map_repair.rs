@@ -41,6 +41,7 @@ impl MapRepair<'_> {
         let Some(value) = maps.row(anchor)? else { return Ok(()) };
         match maps.resolve(anchor, &value) {
             Err(StateError::MapMissing(_)) if maps.row(anchor)?.as_ref() != Some(&value) => Ok(()),
+            Err(StateError::MapMissing(_)) if maps.dropped.is_removed(anchor) => Ok(()),
             read => read.map(drop),
         }
     }

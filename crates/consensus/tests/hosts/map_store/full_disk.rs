@@ -65,6 +65,8 @@ async fn a_removed_replica_frees_its_files_without_space_and_its_rows_go_after_a
     let node = &cluster.nodes[2];
     MapPurge::begin(node.host()).await.unwrap();
     assert_eq!(named_files(node), usize::from(MAPS));
+    // The scrub finds no damage in those rows.
+    MapRepair(node.host()).verify(id(0)).unwrap();
     assert!(node.host().replica(shard).is_none() && MapRepair(node.host()).damaged().is_empty());
 
     node.disk.files().set_space(None);
