@@ -273,6 +273,22 @@ fn mistakes_in_checks_are_pointed_at() {
 }
 
 #[test]
+fn a_tmpfs_that_is_missing_or_cannot_be_used_is_refused() {
+    let (_, text) = Scenario::load("full-tmpfs").unwrap();
+    let size = "tmpfs_bytes = 300_000_000";
+    let wipe =
+        "[[phase]]\nname = \"p\"\nfor_s = 1\nfault = [{ kind = \"wipe\", target = \"node=b1\" }]";
+    for (text, words) in [
+        (text.replace(size, ""), "needs tmpfs_bytes"),
+        (text.replace(size, "tmpfs_bytes = 0"), "must be from 50000000"),
+        (format!("{text}{wipe}"), "change a node's files"),
+    ] {
+        let problem = Scenario::parse("s.toml", &text).unwrap_err().problem;
+        assert!(problem.contains(words), "{problem}");
+    }
+}
+
+#[test]
 fn the_soak_has_erasures_and_links_that_half_work_also_without_hooks() {
     let (mut soak, _) = Scenario::load("soak").unwrap();
     assert_eq!(soak.leave_out_hooks(), ["disks-and-clocks"]);
