@@ -347,7 +347,10 @@ fn tell_exceptions(accounts: &[AccountReport], omissions: &Omissions) -> anyhow:
         }
     }
     for (id, alias) in &omissions.taken_aliases {
-        output::tell(&format!("{id}: another anchor has its alias {alias:?}"));
+        output::tell(&format!(
+            "{id}: another anchor has its alias {}",
+            anchorhold_files::in_quotes(alias)
+        ));
     }
     let conflicts = accounts.iter().map(|it| it.counts.changed + it.counts.alias_taken).sum();
     if conflicts == 0 {
