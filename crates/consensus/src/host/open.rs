@@ -491,8 +491,17 @@ impl Host {
                     continue; // Opened after all, or removed.
                 }
                 tracing::info!(%shard, replica = %replica_id, "removing a lost replica");
-                self.mark_gone(group)?;
-                self.erase_gone(group).await?;
+                if let Some(card) = self.known_card(group) {
+                    card.write_gone(&self.parts().seams.snapshots, group)?;
+                }
+                match self.erase_gone(group).await {
+                    // While it counts as broken, no map's file may go.
+                    Err(StateError::NoSpace) if self.known_card(group).is_some() => {
+                        self.erase_later(group)?;
+                        self.forget_broken(shard);
+                    }
+                    erased => erased?,
+                }
                 // Somebody may have waited for its keys.
                 self.births().changed.notify_one();
             }

@@ -4,8 +4,9 @@
 //! The planner removes a replica that counts as lost, which frees its space, and then adds it again.
 //! One whose shard would not fit stays, because a recovery may need it.
 //!
-//! Invariants: a replica goes only if that frees more than its shard holds now. The next one waits until
-//! the node has removed it and its files.
+//! Invariants: a replica goes only if that frees more than its shard holds now, alone or with others that
+//! share its maps. The next one waits until the node has removed it and its files. A paired region keeps
+//! its newest copy of each shard.
 //!
 //! Not here: what a removal frees, and how it does without space (`consensus::host::full_disk`).
 
@@ -116,27 +117,59 @@ fn is_removing(survey: &Poll, view: &ClusterView, node_id: NodeId) -> bool {
 }
 
 /// The shard whose replica on a node holds the most deleted bytes, among those that can spare it.
-fn stalest<'a>(survey: &Poll, view: &'a ClusterView, node_id: NodeId) -> Option<&'a ShardStatus> {
+fn stalest<'a, 'r>(
+    survey: &'r Poll,
+    view: &'a ClusterView,
+    node_id: NodeId,
+) -> Option<&'a ShardStatus> {
     let is_sound = |voter: &ReplicaStatus| {
         voter.is_live
             && voter.lag_entries <= VOTER_LAG_ENTRIES_MAX
             && voter.lag_bytes <= VOTER_LAG_BYTES_MAX
             && view.node(voter.node_id).is_some_and(|node| node.disk == DiskState::Normal)
     };
-    let surplus = |report: &ReplicaReport| {
+    let spare = |report: &'r ReplicaReport| {
         let shard = view.shard(report.shard).filter(|_| view.operator(report.shard).is_none())?;
-        let bytes = freeable(report);
         let own = shard.replicas.iter().find(|it| it.node_id == node_id)?;
         let others = shard.replicas.iter().filter(|it| it.node_id != node_id);
         // An older node's bytes may be about to follow the deletes that it has.
         let is_stale = 0 < own.lag_entries || report.extension.freeable_bytes.is_some();
         let is_spare = shard.leader.is_some_and(|leader| leader != node_id)
             && is_stale
-            && others.filter(|it| it.role == ReplicaRole::Voter).all(is_sound);
-        (is_spare && shard.bytes < bytes).then(|| (bytes - shard.bytes, shard))
+            && others.filter(|it| it.role == ReplicaRole::Voter).all(is_sound)
+            && !is_newest_copy(survey, shard, own);
+        is_spare.then_some((report, shard))
     };
-    let stale = replicas(survey, node_id).filter_map(surplus);
-    stale.max_by_key(|(bytes, shard)| (*bytes, shard.shard_id)).map(|(_, shard)| shard)
+    let spare: Vec<_> = replicas(survey, node_id).filter_map(spare).collect();
+    let surpluses = |bytes: fn(&ReplicaReport) -> u64| {
+        let stale = spare.iter().filter(|(report, shard)| shard.bytes < bytes(report));
+        Vec::from_iter(stale.map(|(report, shard)| (bytes(report) - shard.bytes, *shard)))
+    };
+    let mut stale = surpluses(freeable);
+    if stale.is_empty() {
+        // Maps that stale replicas share are freeable for none of them, until all but one have gone.
+        stale = surpluses(|report| if freeable(report) == 0 { 0 } else { report.bytes });
+        if stale.len() < 2 {
+            return None;
+        }
+    }
+    stale.into_iter().max_by_key(|(bytes, shard)| (*bytes, shard.shard_id)).map(|(_, shard)| shard)
+}
+
+/// Whether a replica is in the paired region, and no other one there has all that it has. The last sync
+/// time rests on it.
+fn is_newest_copy(survey: &Poll, shard: &ShardStatus, own: &ReplicaStatus) -> bool {
+    let class = survey.catalog.shards.get(&shard.shard_id).map(|shard| shard.class);
+    let pair = class.and_then(|class| survey.catalog.classes.get(&class)?.copy_region());
+    let is_copy =
+        |replica: &ReplicaStatus| pair.is_some() && survey.region_of(replica.node_id) == pair;
+    let applied = |replica: &ReplicaStatus| {
+        survey.reports.get(&replica.node_id)?.replicas.get(&shard.shard_id)?.applied_index
+    };
+    let has_all = |other: &ReplicaStatus| {
+        other.node_id != own.node_id && !other.is_lost && applied(own) <= applied(other)
+    };
+    is_copy(own) && !shard.replicas.iter().any(|other| is_copy(other) && has_all(other))
 }
 
 #[cfg(test)]
@@ -144,7 +177,7 @@ mod tests {
     use std::sync::Arc;
 
     use anchorhold_model::ShardId;
-    use anchorhold_model::catalog::CatalogChange;
+    use anchorhold_model::catalog::{CatalogChange, ClassKind, ClassRecord};
 
     use super::*;
     use crate::scheduler::cluster_status::Survey;
@@ -200,6 +233,41 @@ mod tests {
             replica.extension.freeable_bytes = Some(if replica.shard.0 == 7 { GB / 2 } else { 0 });
         });
         assert_eq!(lost(&mut FullDisks::default(), &found, 0), [(ShardId(7), NodeId(3))]);
+    }
+
+    #[test]
+    fn of_stale_replicas_that_share_their_maps_one_is_given_up() {
+        let mut found = after_deletes(12);
+        change_replicas(&mut found, |replica| replica.extension.freeable_bytes = Some(1));
+        assert_eq!(lost(&mut FullDisks::default(), &found, 0), [(ShardId(12), NodeId(3))]);
+        // The maps of a single one are those of a replica that stays.
+        change_replicas(&mut found, |replica| {
+            replica.extension.freeable_bytes = Some(u64::from(12 <= replica.shard.0));
+        });
+        assert_eq!(lost(&mut FullDisks::default(), &found, 0), []);
+    }
+
+    #[test]
+    fn the_newest_copy_in_a_paired_region_is_not_given_up() {
+        let in_pair = |nodes: &[u64]| {
+            let mut found = after_deletes(12);
+            let catalog = Arc::make_mut(&mut found.poll.catalog);
+            let class_id = catalog.shards[&ShardId(12)].class;
+            catalog.absorb(&CatalogChange::Class(ClassRecord {
+                class_id,
+                name: "here".to_owned(),
+                kind: ClassKind::Paired { pair: "far".to_owned(), witness: None },
+                home: Some("here".to_owned()),
+                account_next: 0,
+                account_end: 0,
+            }));
+            for node in nodes {
+                "far".clone_into(&mut catalog.nodes.get_mut(&NodeId(*node)).unwrap().region);
+            }
+            let view = view(&found);
+            stalest(&found, &view, NodeId(3)).map(|shard| shard.shard_id)
+        };
+        assert_eq!([in_pair(&[3]), in_pair(&[2, 3])], [None, Some(ShardId(12))]);
     }
 
     #[test]

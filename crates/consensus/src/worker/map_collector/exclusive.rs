@@ -29,7 +29,9 @@ pub(super) fn count(
     let of_rows = rows.iter().chain(&deleted).map(|(id, file)| (owner(*id), file));
     let of_snapshots = snapshots.iter().flat_map(|snapshot| {
         let files = named.get(&snapshot.digest).into_iter().flatten();
-        files.map(|file| (Some(ShardId(snapshot.header.group.shard)), file))
+        // A stale copy stays when the replica that has left it goes.
+        let shard = host.replica_of_group(snapshot.header.group).map(|it| it.shard_id());
+        files.map(move |file| (shard, file))
     });
     // Each file's length, and its replica if there is only one.
     let mut files = BTreeMap::<MapHash, (u32, Option<ShardId>)>::new();

@@ -77,6 +77,24 @@ async fn a_removed_replica_frees_its_files_without_space_and_its_rows_go_after_a
     assert_readable(node, 0..MAPS).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_broken_replica_is_removed_without_space() {
+    let mut cluster = TestCluster::start_with(3, config()).await;
+    let shard = fill(&cluster).await;
+    cluster.nodes[2].disk.state.checkpoint().unwrap();
+    cluster.nodes[2].crash(false).await;
+    let group = GroupId { shard: shard.0, incarnation: 1 };
+    cluster.nodes[2].disk.snapshots().remove_group(group).unwrap();
+    cluster.restart(2).await;
+    let node = &cluster.nodes[2];
+    eventually("the replica is broken", || node.host().broken_replicas().pop()).await;
+    node.disk.state.set_full(true);
+    fill_disk(node);
+    remove(&cluster, shard, 2).await;
+    wait_for_files(node, 0).await;
+    assert!(node.host().broken_replicas().is_empty());
+}
+
 /// A state that takes commits, and has no room for a checkpoint when told so.
 #[derive(Default)]
 struct CrampedState {
