@@ -90,7 +90,27 @@ impl Host {
 pub(super) fn note_service(start: &HostStart, peers: &Peers) {
     if start.runs.has_writes_at(&start.node.peer_address) {
         let others = start.peers.iter().filter(|(node, _)| *node != start.identity.node_id);
-        peers.belonging.served_with.get_or_init(|| others.map(|(_, at)| at.clone()).collect());
+        *peers.belonging.served_with.lock() = Some(others.map(|(_, at)| at.clone()).collect());
+    }
+}
+
+/// Keeps those addresses up to date, because nodes join and move after the start.
+async fn follow_peers(host: &Host) {
+    let (served_with, mut catalog) = (&host.peers().belonging.served_with, host.catalog());
+    if served_with.lock().is_none() {
+        return;
+    }
+    // Until it has caught up, the catalog may show the addresses from before a move.
+    while !catalog_answers(host).await {
+        tokio::time::sleep(CHECK_INTERVAL / 10).await;
+    }
+    loop {
+        let state = Arc::clone(&catalog.borrow_and_update());
+        let others = state.nodes.values().filter(|it| it.node_id != host.identity().node_id);
+        *served_with.lock() = Some(others.map(|it| it.peer_address.clone()).collect());
+        if catalog.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -171,7 +191,9 @@ async fn stays(host: &Host, hello: &PeerHello) -> bool {
     let report = match hello.move_report {
         Some(report) => {
             let waited_ms = milliseconds(now.saturating_sub(called));
-            Some(MoveReport { age_ms: report.age_ms.saturating_add(waited_ms), ..report })
+            let [age_ms, write_age_ms] =
+                [report.age_ms, report.write_age_ms].map(|it| it.saturating_add(waited_ms));
+            Some(MoveReport { age_ms, write_age_ms, ..report })
         }
         // Before format 9 the sender gives only a time by its own clock.
         None => (hello.move_time_ms != 0).then(|| MoveReport {
@@ -202,8 +224,13 @@ pub(super) async fn may_register(host: &Host) -> bool {
     false
 }
 
+/// Keeps this node's address in the catalog, and follows those of its peers.
+pub(crate) async fn keep_registered(host: Host, found: Option<String>) {
+    futures::future::join(register(host.clone(), found), follow_peers(&host)).await;
+}
+
 /// Registers this node, and looks again whenever the catalog has another address for it.
-pub(crate) async fn keep_registered(host: Host, mut found: Option<String>) {
+async fn register(host: Host, mut found: Option<String>) {
     let mut catalog = host.catalog();
     loop {
         host.clone().found_and_announce(found.take()).await;

@@ -37,7 +37,8 @@ impl Registry {
     /// Begins a run of the directory, with no replica but the catalog's.
     pub(super) fn new(start: &HostStart, parts: NodeParts, catalog: Arc<Replica>) -> Self {
         let (clock, peers) = (Arc::clone(&parts.seams.clock), Arc::clone(&parts.peers));
-        let runs = RunLog::begin(start.runs.clone(), &start.node.peer_address, clock, peers);
+        let (address, seed) = (&start.node.peer_address, parts.seams.seed);
+        let runs = RunLog::begin(start.runs.clone(), address, clock, peers, seed);
         Self {
             identity: start.identity.clone(),
             runs: Arc::new(runs),

@@ -2,11 +2,14 @@
 //!
 //! Two such directories may run in clusters of their own. The one that has left an address reports what
 //! it has done since, and the one that is still there decides. Durations travel, so the two machines'
-//! clocks need not agree.
+//! clocks need not agree. Invariant: at one address, the times of the notes never go back.
 //!
 //! Not here: reading the clocks and counting writes (`run_log`), the call (`copy_check`).
 
-use anchorhold_model::Timestamp;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anchorhold_model::{NodeId, Timestamp};
 use anchorhold_proto::peer_v1::MoveReport;
 use serde::{Deserialize, Serialize};
 
@@ -15,8 +18,11 @@ const RUNS_MAX: usize = 100;
 /// A process that stands still for longer was paused, and a clock that jumps farther was set. A new
 /// machine waits this long for a silent old one, so every move during a pause takes longer.
 const PAUSE_MS: u64 = 2_000;
-/// An old machine that serves alone for as long as the moved one has run shows that the move was given up.
-/// It must do so for at least this long, and need not for longer than a slow reboot takes.
+/// The last note in a copy is at most this much older than the copy.
+const NOTE_AGE_MS_MAX: u64 = 1_000 * RunHistory::NOTE_INTERVAL.as_secs() + PAUSE_MS;
+/// An old machine that serves alone after the moved one's last write, for as long as that one has run, shows
+/// that the move was given up. It must do so for at least this long, and need not for longer than a slow
+/// reboot takes.
 const GIVEN_UP_MS_MIN: u64 = 60_000;
 const GIVEN_UP_MS_MAX: u64 = 600_000;
 
@@ -25,30 +31,53 @@ const GIVEN_UP_MS_MAX: u64 = 600_000;
 pub struct RunHistory(Vec<Run>);
 
 /// A time in which the directory ran without a pause, by the clock of its machine.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Run {
     address: String,
+    /// It began then at the latest. After a jump of the clock this may be later than `end_time`.
     start_time: Timestamp,
     /// It ran at least until then.
     end_time: Timestamp,
-    /// What its cluster acknowledged to clients meanwhile. Counted from format 9 on.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    /// What its cluster acknowledged to clients meanwhile. This and the rest are noted from format 9 on.
+    #[serde(default, skip_serializing_if = "is_default")]
     writes: u64,
+    /// When the last of those was counted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    write_time: Timestamp,
+    /// What is already counted of each peer, by node id. Only the last run has it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    peers: BTreeMap<u64, WriteCount>,
 }
 
-fn is_zero(count: &u64) -> bool {
-    *count == 0
+/// The writes that one node has acknowledged itself in one run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WriteCount {
+    pub(super) run_id: u64,
+    pub(super) writes: u64,
 }
 
-/// How many milliseconds some runs have lasted, and their writes.
-fn totals<'a>(runs: impl Iterator<Item = &'a Run>) -> (u64, u64) {
-    runs.fold((0, 0), |(ms, writes), run| {
-        let length = run.end_time.0.saturating_sub(run.start_time.0);
-        (ms.saturating_add(length), writes.saturating_add(run.writes))
-    })
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn total_writes<'a>(runs: impl IntoIterator<Item = &'a Run>) -> u64 {
+    runs.into_iter().fold(0, |writes, run| writes.saturating_add(run.writes))
+}
+
+/// How many milliseconds some runs have lasted after a time.
+fn run_ms_after(runs: &[Run], time: Timestamp) -> u64 {
+    let lengths = runs.iter().map(|run| run.end_time.0.saturating_sub(run.start_time.max(time).0));
+    lengths.fold(0, u64::saturating_add)
+}
+
+fn last_write_time(runs: &[Run]) -> Option<Timestamp> {
+    runs.iter().rfind(|run| 0 < run.writes).map(|run| run.write_time.max(run.start_time))
 }
 
 impl RunHistory {
+    /// How often a directory must store its history.
+    pub const NOTE_INTERVAL: Duration = Duration::from_secs(10);
+
     /// Adds a run at a peer address. Restarts in one place do not make it forget a move.
     pub(super) fn start(&mut self, address: &str, now: Timestamp) {
         if RUNS_MAX <= self.0.len() {
@@ -60,26 +89,29 @@ impl RunHistory {
                     let (later, run) = (self.0.remove(index + 1), &mut self.0[index]);
                     run.end_time = later.end_time;
                     run.writes = run.writes.saturating_add(later.writes);
+                    run.write_time = run.write_time.max(later.write_time);
+                    run.peers = later.peers;
                 }
                 None => drop(self.0.remove(0)),
             }
         }
-        self.0.push(Run { address: address.to_owned(), start_time: now, end_time: now, writes: 0 });
+        // A machine may boot with an earlier time than it had.
+        let before = self.0.last().filter(|run| run.address == address);
+        let now = before.map_or(now, |run| run.end_time.max(now));
+        let peers = self.0.last_mut().map(|run| std::mem::take(&mut run.peers)).unwrap_or_default();
+        let address = address.to_owned();
+        self.0.push(Run { address, start_time: now, end_time: now, peers, ..Run::default() });
     }
 
     /// Notes that the process still runs, `elapsed_ms` after the last note by its monotonic clock.
     /// Returns whether it may have been paused meanwhile, which begins a new run.
     pub(super) fn advance(&mut self, now: Timestamp, elapsed_ms: u64) -> bool {
         let Some(run) = self.0.last_mut() else { return false };
-        let expected = run.end_time.0.saturating_add(elapsed_ms);
-        let (ahead, behind) = (now.0.saturating_sub(expected), expected.saturating_sub(now.0));
-        if PAUSE_MS < behind {
-            run.start_time.0 = run.start_time.0.saturating_sub(behind);
-            run.end_time.0 = run.end_time.0.saturating_sub(behind);
-        }
+        let expected = Timestamp(run.end_time.0.saturating_add(elapsed_ms));
+        let (now, ahead) = (now.max(expected), now.0.saturating_sub(expected.0));
         // Either the clock was late or the machine was suspended. The run keeps what is true in both cases.
         if PAUSE_MS < ahead {
-            run.start_time = run.end_time.min(Timestamp(run.start_time.0.saturating_add(ahead)));
+            run.start_time.0 = run.start_time.0.saturating_add(ahead);
         }
         let was_paused = PAUSE_MS < elapsed_ms.max(ahead);
         if was_paused {
@@ -93,10 +125,19 @@ impl RunHistory {
 
     /// Adds writes to the last run. Returns whether their number has reached another power of two.
     pub(super) fn add_writes(&mut self, count: u64) -> bool {
-        let Some(run) = self.0.last_mut() else { return false };
+        let Some(run) = self.0.last_mut().filter(|_| 0 < count) else { return false };
         let before = run.writes;
-        run.writes = before.saturating_add(count);
+        (run.writes, run.write_time) = (before.saturating_add(count), run.end_time);
         before.checked_ilog2() < run.writes.checked_ilog2()
+    }
+
+    /// Takes in a peer's count. Returns how many of its writes were not known before.
+    pub(super) fn note_peer(&mut self, node: NodeId, count: WriteCount) -> u64 {
+        let Some(run) = self.0.last_mut().filter(|_| 0 < count.writes) else { return 0 };
+        let known = run.peers.entry(node.0).or_default();
+        let before = if known.run_id == count.run_id { known.writes } else { 0 };
+        *known = WriteCount { writes: before.max(count.writes), ..count };
+        count.writes.saturating_sub(before)
     }
 
     /// Whether the directory last ran at this address, and has had writes since it came there.
@@ -112,13 +153,42 @@ impl RunHistory {
     /// The first start after the last run at an address, and what the directory has done since.
     pub(super) fn move_from(&self, address: &str) -> (Timestamp, MoveReport) {
         let last_there = self.0.iter().rposition(|run| run.address == address);
-        let since = &self.0[last_there.map_or(0, |index| index + 1)..];
+        let (before, since) = self.0.split_at(last_there.map_or(0, |index| index + 1));
         let move_time = since.first().map(|run| run.start_time).unwrap_or_default();
-        let (run_ms, writes) = totals(since.iter());
-        // A machine may boot with an earlier time than it had.
+        let run_ms = run_ms_after(since, Timestamp(0));
+        // A later address may have an earlier clock.
         let age_ms = self.now().0.saturating_sub(move_time.0).max(run_ms);
-        let copy_time_ms = last_there.map_or(0, |index| self.0[index].end_time.0);
-        (move_time, MoveReport { age_ms, copy_time_ms, run_ms, writes })
+        let write_age_ms = last_write_time(since).map(|time| self.now().0.saturating_sub(time.0));
+        let report = MoveReport {
+            age_ms,
+            copy_time_ms: before.last().map_or(0, |run| run.end_time.0),
+            run_ms,
+            writes: total_writes(since),
+            write_age_ms: write_age_ms.unwrap_or(age_ms),
+            copy_writes: total_writes(before),
+        };
+        (move_time, report)
+    }
+
+    /// The writes that the moved directory lacks, without those of runs that ended before the move.
+    fn writes_since(&self, moved: &MoveReport, move_time: Timestamp) -> u64 {
+        let here = self.0.last().map(|run| &run.address);
+        let is_copied =
+            |run: &Run| Some(&run.address) == here && moved.copy_time_ms <= run.end_time.0;
+        let Some(index) = self.0.iter().position(is_copied) else { return 0 };
+        let (until_copy, later) = self.0.split_at(index + 1);
+        let is_after_move = |run: &&Run| move_time <= run.start_time.max(run.end_time);
+        // A pause that no clock has seen does not end the run. The copy has the writes shortly after its
+        // last note, although it has not counted them.
+        let copied = &self.0[index];
+        let has_gone_on = is_after_move(&copied)
+            && moved.copy_time_ms.saturating_add(NOTE_AGE_MS_MAX) < copied.write_time.0;
+        let rest = total_writes(until_copy).saturating_sub(moved.copy_writes).min(copied.writes);
+        total_writes(later.iter().filter(is_after_move)).saturating_add(if has_gone_on {
+            rest
+        } else {
+            0
+        })
     }
 
     /// Whether this directory goes on, and not one that has moved away from here. This process has existed
@@ -134,14 +204,16 @@ impl RunHistory {
         if moved.copy_time_ms == 0 && move_time < self.0.first()?.start_time {
             return None;
         }
-        let is_later = |run: &&Run| copy_time.max(move_time) <= run.start_time;
-        let (run_ms, writes) = totals(self.0.iter().rev().take_while(is_later));
+        let writes = self.writes_since(moved, move_time);
         if writes == 0 {
             // Nothing is lost either way. A paused process was not stopped for a move.
             return Some(moved.writes == 0 && moved.age_ms <= uptime_ms);
         }
-        let alone_ms = run_ms.min(moved.age_ms.saturating_sub(moved.run_ms));
-        let is_given_up = moved.run_ms.clamp(GIVEN_UP_MS_MIN, GIVEN_UP_MS_MAX) <= alone_ms;
+        let idle_time = Timestamp(self.now().0.saturating_sub(moved.write_age_ms)).max(copy_time);
+        let down_ms = moved.age_ms.saturating_sub(moved.run_ms);
+        let alone_ms = run_ms_after(&self.0, idle_time).min(down_ms);
+        let is_given_up = Some(idle_time) <= last_write_time(&self.0)
+            && moved.run_ms.clamp(GIVEN_UP_MS_MIN, GIVEN_UP_MS_MAX) <= alone_ms;
         Some(moved.writes <= writes || is_given_up)
     }
 }

@@ -5,7 +5,6 @@
 //!
 //! Not here: the verdict (`run_history`), the file (`server`).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::format::protocol::FORMAT_9;
 use crate::health::liveness::Delays;
-use crate::host::run_history::RunHistory;
+use crate::host::run_history::{RunHistory, WriteCount};
 use crate::seams::Clock;
 use crate::transport::Peers;
 
@@ -32,9 +31,7 @@ struct State {
     /// The monotonic time of the history's last note.
     noted: Duration,
     /// What this node has acknowledged itself in the last run.
-    own_writes: u64,
-    /// The same of each peer, when it last said so.
-    peer_writes: BTreeMap<NodeId, u64>,
+    own: WriteCount,
 }
 
 pub(super) fn milliseconds(duration: Duration) -> u64 {
@@ -48,14 +45,11 @@ impl RunLog {
         address: &str,
         clock: Arc<dyn Clock>,
         peers: Arc<Peers>,
+        seed: u64,
     ) -> Self {
         history.start(address, clock.wall());
-        let state = State {
-            history,
-            noted: clock.monotonic(),
-            own_writes: 0,
-            peer_writes: BTreeMap::new(),
-        };
+        let own = WriteCount { run_id: seed ^ history.now().0, writes: 0 };
+        let state = State { history, noted: clock.monotonic(), own };
         Self { clock, peers, state: Mutex::new(state), note_due: Notify::new() }
     }
 
@@ -65,7 +59,7 @@ impl RunLog {
         let (wall, now) = (self.clock.wall(), self.clock.monotonic());
         let elapsed = now.saturating_sub(std::mem::replace(&mut state.noted, now));
         if state.history.advance(wall, milliseconds(elapsed)) {
-            state.own_writes = 0;
+            state.own = WriteCount { run_id: state.own.run_id.wrapping_add(1), writes: 0 };
         }
         state
     }
@@ -89,24 +83,23 @@ impl RunLog {
     pub fn count_writes(&self, count: usize) {
         if self.is_counting() {
             let mut state = self.current();
-            state.own_writes += count as u64;
+            state.own.writes += count as u64;
             self.add(&mut state, count as u64);
         }
     }
 
     /// What this node has acknowledged itself in this run. `None` before format 9.
-    pub(crate) fn own_writes(&self) -> Option<u64> {
-        self.is_counting().then(|| self.current().own_writes)
+    pub(crate) fn own_writes(&self) -> Option<WriteCount> {
+        self.is_counting().then(|| self.current().own)
     }
 
     /// Takes in a peer's response to a probe.
     pub(crate) fn note_response(&self, node: NodeId, response: &[u8]) {
-        let decoded = postcard::from_bytes::<(Delays, u64, u64)>(response);
-        if let (true, Ok((_, _, writes))) = (self.is_counting(), decoded) {
+        let decoded = postcard::from_bytes::<(Delays, u64, WriteCount)>(response);
+        if let (true, Ok((_, _, count))) = (self.is_counting(), decoded) {
             let mut state = self.current();
-            let before = state.peer_writes.insert(node, writes).unwrap_or(0);
-            // A smaller number is of a new run.
-            self.add(&mut state, writes.checked_sub(before).unwrap_or(writes));
+            let writes = state.history.note_peer(node, count);
+            self.add(&mut state, writes);
         }
     }
 

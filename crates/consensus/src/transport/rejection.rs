@@ -2,7 +2,6 @@
 //!
 //! Not here: rejecting the calls of other nodes (`host::identity_check`).
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -27,8 +26,8 @@ pub(crate) struct Belonging {
     pub(crate) was_sought_when_new: AtomicBool,
     /// Where this node runs, if this process is a copy of it.
     pub(crate) original: watch::Sender<Option<String>>,
-    /// The addresses of its peers at the start, if this directory's cluster has acknowledged writes since it came here.
-    pub(crate) served_with: OnceLock<Vec<String>>,
+    /// The addresses of its peers, if this directory's cluster had acknowledged writes here before this start.
+    pub(crate) served_with: Mutex<Option<Vec<String>>>,
 }
 
 impl Belonging {
@@ -36,7 +35,7 @@ impl Belonging {
     /// directory's peers may belong to a copy of the whole cluster, so it cannot outweigh acknowledged writes.
     pub(crate) fn heed_peer(&self, address: &str, refusal: &Status) {
         let is_stranger =
-            self.served_with.get().is_some_and(|all| !all.iter().any(|it| it == address));
+            self.served_with.lock().as_ref().is_some_and(|all| !all.iter().any(|it| it == address));
         if !(is_stranger && refusal.details().starts_with(RUNS_AT)) {
             self.heed(refusal);
         }

@@ -8,7 +8,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anchorhold_consensus::{Exit, FORMAT_8, Host, runs_at};
+use anchorhold_consensus::{Exit, FORMAT_8, Host, RunHistory, runs_at};
 use anchorhold_model::NodeId;
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -21,8 +21,6 @@ use crate::error::{DataDirError, NodeError};
 
 /// Own addresses that a directory remembers, at most.
 const HISTORY_MAX: usize = 100;
-/// How often a directory notes that it still runs.
-const RUN_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a node that is back at an earlier address checks whether its catalog is current.
 const CONFIRM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -82,7 +80,7 @@ pub(super) async fn record_run(core: Arc<Core>, data_dir: Weak<DataDir>) {
         if let (false, Err(error)) = (std::mem::replace(&mut is_failing, noted.is_err()), noted) {
             tracing::warn!(%error, "cannot note that this node runs; will retry");
         }
-        drop(tokio::time::timeout(RUN_INTERVAL, core.host.runs().note_due()).await);
+        drop(tokio::time::timeout(RunHistory::NOTE_INTERVAL, core.host.runs().note_due()).await);
     }
 }
 

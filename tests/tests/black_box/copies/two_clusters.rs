@@ -323,6 +323,31 @@ async fn before_finalizing_a_moved_node_stays_and_a_copy_does_not() {
 }
 
 #[tokio::test]
+#[ignore = "long: moves all nodes, one after the other"]
+async fn a_node_with_writes_is_refused_by_peers_that_have_moved_since_its_start() {
+    let _permit = reserve_nodes(4).await;
+    let (mut test, mut all) = Move::prepare(3).await;
+    all.stop().await;
+    all.serve(&mut test.site).await;
+    let mut moved = Vec::new();
+    while 1 < all.nodes.len() {
+        all.running.pop();
+        let mut peer = Side::new(all.nodes.pop().into_iter().collect(), false).copy();
+        peer.serve(&mut test.site).await;
+        test.site.registered(&all.nodes[0], &peer.nodes[0].peer_address.to_string()).await;
+        moved.push(peer);
+    }
+    all.pause().await;
+    // Only the peers can tell the paused node, because its copy does not reach it.
+    let (mut copy, silent) = (all.copy(), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (from, to) = (all.nodes[0].peer_address, silent.local_addr().unwrap());
+    copy.config = format!("[peer_dial]\n\"{from}\" = \"{to}\"\n");
+    copy.serve(&mut test.site).await;
+    all.resume();
+    test.check(&copy, &all, 10).await;
+}
+
+#[tokio::test]
 #[ignore = "slow: restarts a node five times"]
 async fn only_one_is_refused_when_a_move_back_is_given_up() {
     let _permit = reserve_nodes(2).await;

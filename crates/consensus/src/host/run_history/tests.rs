@@ -28,8 +28,9 @@ impl Machine {
     }
 
     fn runs_until(mut self, time: u64) -> Self {
+        let (elapsed, run) = (time - self.time, self.history.0.last_mut().unwrap());
+        run.end_time.0 += 1_000 * elapsed;
         self.time = time;
-        self.history.0.last_mut().unwrap().end_time = self.wall();
         self
     }
 
@@ -82,11 +83,92 @@ fn a_copy_that_started_beside_its_running_original_loses_whatever_it_has_written
         assert_eq!(winner(old(), copy(), COPIED + DAY), "old");
         let rebooted = old().runs_until(COPIED + 100).boots(COPIED + 400);
         assert_eq!(winner(rebooted, copy(), COPIED + DAY), "old");
-        let corrected = copy().runs_until(COPIED + 4_000).corrected();
-        assert_eq!(winner(old(), corrected, COPIED + DAY), "old");
         let restarted = copy().runs_until(COPIED + 60).boots(COPIED + 9_000);
         assert_eq!(winner(old(), restarted, COPIED + DAY), "old");
     }
+}
+
+#[test]
+fn a_copy_loses_although_its_clock_is_set() {
+    for (offset, seconds) in [(-3_600, 80), (-3_600, 4_000), (3_600, 80), (3_600, 4_000)] {
+        let copy = new().off_by(offset).boots(COPIED + 50).writes(1_000);
+        let corrected = copy.runs_until(COPIED + seconds).corrected();
+        assert_eq!(winner(old(), corrected, COPIED + DAY), "old", "{offset} s, {seconds} s");
+    }
+}
+
+#[test]
+fn a_copy_loses_although_the_clock_of_its_original_is_set_back() {
+    for time in [COPIED + 20, COPIED + 80] {
+        let original = old().runs_until(time).off_by(-3_600).resumes(time, 0);
+        assert_eq!(winner(original, new().boots(COPIED + 50).writes(1), COPIED + DAY), "old");
+    }
+}
+
+#[test]
+fn the_writes_of_an_old_machine_count_although_it_boots_with_an_earlier_time() {
+    for offset in [-i64::try_from(COPIED).unwrap(), -503, -497] {
+        let abandoned = || new().boots(COPIED + 50).runs_until(COPIED + 60).boots(COPIED + 540);
+        let served = old().off_by(offset).boots(COPIED + 500).writes(100).runs_until(COPIED + 530);
+        for served in [served.clone(), served.corrected()] {
+            assert_eq!(winner(served.clone(), abandoned(), COPIED + 541), "old", "{offset} s");
+            assert_eq!(winner(served, abandoned().writes(101), COPIED + 541), "new", "{offset} s");
+        }
+    }
+}
+
+#[test]
+fn writes_count_after_a_pause_that_no_clock_has_seen() {
+    let resumed = old().off_by(-600).resumes(COPIED + 600, 0).runs_until(COPIED + 620).writes(100);
+    for (writes, expected) in [(0, "old"), (100, "old"), (101, "new")] {
+        let moved = new().boots(COPIED + 60).writes(writes);
+        assert_eq!(winner(resumed.clone(), moved, COPIED + 621), expected, "{writes} writes");
+    }
+}
+
+#[test]
+fn writes_between_the_last_note_and_a_pause_do_not_count() {
+    let noted = old().boots(COPIED + 10).writes(100).runs_until(COPIED + 20);
+    let moved = Machine { address: "new", ..noted.clone() }.boots(COPIED + 60).writes(1);
+    let paused = noted.runs_until(COPIED + 29).writes(20);
+    for (offset, elapsed) in [(0, 600), (0, 0), (-600, 0)] {
+        let resumed = paused.clone().off_by(offset).resumes(COPIED + 629, elapsed);
+        assert_eq!(winner(resumed, moved.clone(), COPIED + DAY), "new", "{offset} s, {elapsed} s");
+    }
+}
+
+#[test]
+fn one_old_write_does_not_outweigh_newer_ones() {
+    let month = COPIED + 30 * DAY;
+    let stray = old().boots(COPIED + 100).writes(1).runs_until(COPIED + 800);
+    let moved = new().boots(COPIED + 5).runs_until(COPIED + 90).boots(COPIED + 900);
+    let moved = moved.runs_until(month).writes(1_000_000);
+    assert_eq!(winner(stray.clone().boots(month), moved.clone(), month + 1), "new");
+    // Nor if the old machine then runs alone, without a write.
+    assert_eq!(winner(stray.boots(month), moved.boots(month + DAY), month + DAY), "new");
+}
+
+#[test]
+fn each_write_of_a_peer_counts_once() {
+    let mut history = new().boots(COPIED + 1).history;
+    let note = |history: &mut RunHistory, (node, run_id, writes)| {
+        history.note_peer(NodeId(node), WriteCount { run_id, writes })
+    };
+    let responses = [(2, 7, 50), (2, 7, 60), (2, 7, 55), (2, 7, 60), (3, 7, 5)];
+    assert_eq!(responses.map(|it| note(&mut history, it)), [50, 10, 0, 0, 5]);
+    for restart in 0..2 * RUNS_MAX as u64 {
+        history = serde_json::from_str(&serde_json::to_string(&history).unwrap()).unwrap();
+        history.start("new", Timestamp(1_000 * (COPIED + 2) + restart * (1_000 - restart)));
+    }
+    // Node 3 has restarted too, and has more writes than before.
+    assert_eq!([(2, 7, 61), (3, 8, 9)].map(|it| note(&mut history, it)), [1, 9]);
+}
+
+#[test]
+fn runs_without_writes_are_stored_as_before_format_9() {
+    let stored = r#"[{"address":"old","start_time":1,"end_time":2}]"#;
+    let history: RunHistory = serde_json::from_str(stored).unwrap();
+    assert_eq!(serde_json::to_string(&history).unwrap(), stored);
 }
 
 #[test]
