@@ -329,10 +329,14 @@ async fn a_node_with_writes_is_refused_by_peers_that_have_moved_since_its_start(
     let (mut test, mut all) = Move::prepare(3).await;
     all.stop().await;
     all.serve(&mut test.site).await;
-    let mut moved = Vec::new();
+    let (mut moved, mut dial) = (Vec::new(), "[peer_dial]\n".to_owned());
     while 1 < all.nodes.len() {
         all.running.pop();
-        let mut peer = Side::new(all.nodes.pop().into_iter().collect(), false).copy();
+        let old = Side::new(all.nodes.pop().into_iter().collect(), false);
+        let mut peer = old.copy();
+        // The catalog on the copied disk may be from before this move.
+        dial +=
+            &format!("\"{}\" = \"{}\"\n", old.nodes[0].peer_address, peer.nodes[0].peer_address);
         peer.serve(&mut test.site).await;
         test.site.registered(&all.nodes[0], &peer.nodes[0].peer_address.to_string()).await;
         moved.push(peer);
@@ -341,7 +345,7 @@ async fn a_node_with_writes_is_refused_by_peers_that_have_moved_since_its_start(
     // Only the peers can tell the paused node, because its copy does not reach it.
     let (mut copy, silent) = (all.copy(), TcpListener::bind("127.0.0.1:0").unwrap());
     let (from, to) = (all.nodes[0].peer_address, silent.local_addr().unwrap());
-    copy.config = format!("[peer_dial]\n\"{from}\" = \"{to}\"\n");
+    copy.config = format!("{dial}\"{from}\" = \"{to}\"\n");
     copy.serve(&mut test.site).await;
     all.resume();
     test.check(&copy, &all, 10).await;
