@@ -492,6 +492,9 @@ impl Host {
         for node in catalog.nodes.values() {
             self.peers().fencing.set_region(node.node_id, &node.region);
         }
+        if self.is_before_move(&catalog) {
+            return;
+        }
         for node in catalog.nodes.values().filter(|node| !has_moved_out(&catalog, node)) {
             self.peers().set_registered_address(node.node_id, &node.peer_address);
         }

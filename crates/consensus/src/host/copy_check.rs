@@ -47,6 +47,8 @@ pub(super) struct AddressHistory {
     is_complete: AtomicBool,
     /// Whether the directory was started before. Its catalog may not show that until it has caught up.
     pub(super) has_run: bool,
+    /// Whether it has moved, and had seen its new address in the catalog before this start.
+    has_settled: bool,
     started: Duration,
 }
 
@@ -70,7 +72,8 @@ impl AddressHistory {
         let is_complete = AtomicBool::new(!own.is_empty());
         let started = registry.parts().seams.clock.monotonic();
         let has_run = 1 < own.len();
-        Self { former, expected: expected.collect(), is_complete, has_run, started }
+        let has_settled = !former.is_empty() && own.first() == Some(&start.node.peer_address);
+        Self { former, expected: expected.collect(), is_complete, has_run, has_settled, started }
     }
 }
 
@@ -78,6 +81,13 @@ impl Host {
     /// When this node's directory has run, and what its cluster has acknowledged meanwhile.
     pub fn runs(&self) -> &RunLog {
         self.registry().runs()
+    }
+
+    /// Whether a crash has set the catalog back to before this node's move. The addresses in it would
+    /// lead to the old machines, and the moved nodes would not find each other while those answer.
+    pub fn is_before_move(&self, catalog: &CatalogState) -> bool {
+        let (history, own) = (&self.inner.history, catalog.nodes.get(&self.identity().node_id));
+        history.has_settled && own.is_none_or(|it| history.former.contains(&it.peer_address))
     }
 
     /// Where this node runs, if this process was found to be a copy of it.

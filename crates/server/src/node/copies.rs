@@ -124,7 +124,13 @@ pub(super) async fn remember_peers(
         let is_confirmed = core.is_catalog_confirmed();
         let peers: Vec<(NodeId, String)> = {
             let state = catalog.borrow_and_update();
-            state.nodes.values().map(|node| (node.node_id, node.peer_address.clone())).collect()
+            let is_outdated = core.host.is_before_move(&state);
+            state
+                .nodes
+                .values()
+                .filter(|_| !is_outdated)
+                .map(|node| (node.node_id, node.peer_address.clone()))
+                .collect()
         };
         // The catalog's entry must stand for this start from now on, and not for an earlier one at the same
         // address. The addresses since then would otherwise pass for this directory's own.
