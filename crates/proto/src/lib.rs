@@ -13,13 +13,16 @@
 //! Not here: services (`server`), retries and routing (`client`), the content of peer messages
 //! (`consensus`).
 
+#[cfg(feature = "status")]
 pub mod advice;
 #[cfg(feature = "services")]
 mod codec;
 mod compat;
 pub mod convert;
+#[cfg(feature = "status")]
 pub mod credential;
 pub mod etag;
+#[cfg(feature = "status")]
 pub mod failure;
 pub mod field;
 #[cfg(feature = "json")]
@@ -36,7 +39,9 @@ mod shorthand;
 pub mod text;
 pub mod upright;
 
+#[cfg(feature = "status")]
 pub use credential::Credential;
+#[cfg(feature = "status")]
 pub use failure::{Failure, ReceivedFailure, reason_of};
 pub use field::FieldError;
 pub use page_token::{PageToken, QueryHash};
@@ -63,16 +68,16 @@ mod generated {
 
     pub mod anchorhold {
         pub mod v1 {
-            tonic::include_proto!("anchorhold.v1");
+            include!(concat!(env!("OUT_DIR"), "/anchorhold.v1.rs"));
         }
         pub mod admin {
             pub mod v1 {
-                tonic::include_proto!("anchorhold.admin.v1");
+                include!(concat!(env!("OUT_DIR"), "/anchorhold.admin.v1.rs"));
             }
         }
         pub mod peer {
             pub mod v1 {
-                tonic::include_proto!("anchorhold.peer.v1");
+                include!(concat!(env!("OUT_DIR"), "/anchorhold.peer.v1.rs"));
             }
         }
     }

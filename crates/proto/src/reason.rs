@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+#[cfg(feature = "status")]
 use tonic::Code;
 
 /// The domain of every reason, as in `google.rpc.ErrorInfo`.
@@ -43,6 +44,7 @@ macro_rules! reasons {
             }
 
             /// The gRPC code that it always comes with.
+            #[cfg(feature = "status")]
             pub fn code(self) -> Code {
                 match self {
                     $(Self::$variant => Code::$code,)+
