@@ -1,20 +1,17 @@
-//! Evaluates queries: expressions on anchors, and filters, orders and counts on their summaries.
+//! The language of queries: expressions and their evaluation on anchors, orders and groupings.
 //!
-//! Not here: where summaries are kept, and who may scan which (the server's `index`).
+//! Not here: how a replica answers a query without reading every row (the crate `index`).
 
 mod expression;
 mod parser;
 mod warnings;
 mod decimal;
-mod summary;
-mod prefilter;
 mod order;
-mod count;
+mod grouping;
 
-pub use count::{GroupCounts, Grouping, Leaf, LeafTotals};
-pub use expression::Expression;
-pub use order::{Order, RankQueue, SortKey};
+pub use decimal::Decimal;
+pub use expression::{Comparator, Condition, Expression, Field, TextField, TimeField, is_among};
+pub use grouping::Grouping;
+pub use order::{Order, SortKey};
 pub use parser::ExpressionError;
-pub use prefilter::{Candidate, Prefilter};
-pub use summary::{POSITION_ERROR_M, Summary};
 pub use warnings::expression_warnings;

@@ -1,51 +1,36 @@
 //! Keeps the derived indexes of every replica on this node: positions, summaries, radio tags and expiries.
 //!
-//! Input is what consensus applies ([`Listener`]); output are answers about one shard: its nearest
-//! anchors, what is due for a sweep. Everything here is derived state: built from the records in
-//! the background, changed with each applied entry, thrown away when a snapshot replaces them.
+//! Input is what consensus applies ([`Listener`]); output is an index for each shard, and how far it has
+//! come. Everything here is derived state: built from the records in the background, changed with each
+//! applied entry, thrown away when a snapshot replaces them.
 //!
 //! Invariants: a query sees every change up to the view it waited for ([`ShardIndex::reach`]); an
-//! anchor that is expired at the reached shard time has no position; memory grows with the rows' bytes,
-//! however many distinct names and spaces they have.
+//! anchor that is expired at the reached shard time has no position.
 //!
-//! Not here: records, filters by content (`shard`), which shards to ask (`locate`).
+//! Not here: what an index holds and how it is searched (the crate `index`), which shards to ask
+//! (`coordinator`).
 
 mod build_queue;
-pub mod contents;
-mod forest;
-mod lists;
-mod map_sizes;
-mod positions;
-mod projections;
-mod radio;
-mod readers;
-mod sorted_set;
-pub(crate) mod summaries;
-mod view;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
+use std::ops::Deref;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use anchorhold_consensus::{Listener, Offload, Replica};
-use anchorhold_geometry::Ecef;
-use anchorhold_localization::{ForestConfig, Neighbor, PositionError};
+use anchorhold_consensus::{INLINE_BYTES_MAX, Listener, Offload, Replica};
+use anchorhold_index::contents::{Contents, FrameMerge, Loaded};
+use anchorhold_index::{Frame, ReplicaIndex, RowsError};
+use anchorhold_localization::ForestConfig;
 use anchorhold_model::{
-    AccountNumber, Anchor, AnchorId, Changes, Frozen, Key, KeyRange, OperationId, ShardId,
-    ShardState, Space, Timestamp,
+    Anchor, AnchorId, Changes, Frozen, Key, KeyRange, OperationId, ShardId, ShardState, Timestamp,
 };
-use anchorhold_proto::convert::FilterSpec;
 use anchorhold_storage::StateError;
 use metrics::gauge;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use self::build_queue::BuildQueue;
-use self::contents::{Contents, Due, FrameMerge, Loaded};
-use self::forest::ForestKey;
-use self::readers::Selection;
-use self::summaries::SummaryView;
 use crate::telemetry::name;
 
 /// The indexes of all shards of this node.
@@ -60,7 +45,7 @@ pub struct Indexes {
 
 /// The indexes of one shard.
 pub struct ShardIndex {
-    contents: Mutex<Contents>,
+    contents: ReplicaIndex,
     reached: watch::Sender<Reached>,
     /// Where the records are, to build the index again after a split.
     source: OnceLock<Weak<dyn Source>>,
@@ -69,6 +54,8 @@ pub struct ShardIndex {
 /// How long the sides of a split or a merged shard search what was there before they build their
 /// own: the handing over comes first.
 const BUILD_AFTER_SPLIT: Duration = Duration::from_secs(1);
+
+const _: () = assert!(anchorhold_index::contents::ROW_MAP_BYTES_MAX == INLINE_BYTES_MAX);
 
 /// How far an index has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,15 +74,6 @@ impl Reached {
     fn includes(&self, revision: u64, shard_time: Timestamp) -> bool {
         self.ready && !self.ended && revision <= self.revision && shard_time <= self.shard_time
     }
-}
-
-/// Whose anchors in which space.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Frame {
-    /// The account.
-    pub account: AccountNumber,
-    /// The space.
-    pub space: Space,
 }
 
 /// What an index is built from.
@@ -261,15 +239,10 @@ impl Indexes {
 
     /// Counts a search, and compacts the frame's forest in the background if it is searched but not written.
     pub(crate) fn note_search(&self, index: &Arc<ShardIndex>, frame: Frame) {
-        let key = ForestKey::new(frame);
-        let mut contents = index.contents.lock();
-        if let Some(forest) = contents.positions.forests.get_mut(&key)
-            && forest.note_search()
-            && let Ok(permit) = Arc::clone(&self.compactions).try_acquire_owned()
-            && let Some(job) = forest.compact()
-        {
-            drop(contents);
-            self.run_merge(index, FrameMerge { forest: key, job }, Some(permit));
+        let take_permit = || Arc::clone(&self.compactions).try_acquire_owned().ok();
+        let compaction = index.contents.lock().note_search(frame, take_permit);
+        if let Some((merge, permit)) = compaction {
+            self.run_merge(index, merge, Some(permit));
         }
     }
 
@@ -302,10 +275,13 @@ impl Indexes {
         self.builds.push(Box::new(move || {
             let source = index.source.get().and_then(Weak::upgrade).filter(|_| !index.has_ended());
             let scanned = source.and_then(|source| {
-                let log = |error: &StateError| {
+                let log = |error: &RowsError| {
                     tracing::error!(%error, "a horizontal index could not be built");
                 };
-                build.run(&*source).inspect_err(log).ok()
+                build
+                    .run(&|anchor, operation| scan(&*source, anchor, operation))
+                    .inspect_err(log)
+                    .ok()
             });
             if index.contents.lock().finish_projections(scanned) {
                 index.reached.send_modify(|_| {});
@@ -345,6 +321,15 @@ impl Indexes {
     }
 }
 
+/// [`Source::scan`] as the crate `index` takes it.
+fn scan(
+    source: &dyn Source,
+    visit_anchor: &mut dyn FnMut(Arc<Anchor>),
+    visit_operation: &mut dyn FnMut(AnchorId, OperationId, Timestamp),
+) -> Result<(), RowsError> {
+    source.scan(visit_anchor, visit_operation).map_err(RowsError::new)
+}
+
 /// Builds an index from its records, off the async threads.
 fn build(
     builds: &Arc<BuildQueue>,
@@ -366,7 +351,7 @@ impl ShardIndex {
     fn new(contents: Contents, state: &ShardState, ready: bool) -> Self {
         let (revision, shard_time) = (state.revision, state.shard_time);
         let reached = Reached { ready, revision, shard_time, ended: false };
-        let contents = Mutex::new(contents);
+        let contents = ReplicaIndex::new(contents);
         Self { contents, reached: watch::Sender::new(reached), source: OnceLock::new() }
     }
 
@@ -405,7 +390,12 @@ impl ShardIndex {
 
     fn build(&self, source: &dyn Source, config: ForestConfig) {
         let is_projected = self.contents.lock().uses_projections();
-        let loaded = match Loaded::scan_with(source, config, is_projected) {
+        let scanned = Loaded::scan(
+            &|anchor, operation| scan(source, anchor, operation),
+            config,
+            is_projected,
+        );
+        let loaded = match scanned {
             Ok(loaded) => loaded,
             Err(error) => {
                 // Queries of this shard go on to other replicas; consensus deals with the store.
@@ -415,8 +405,7 @@ impl ShardIndex {
         };
         let mut contents = self.contents.lock();
         let shard_time = self.reached.borrow().shard_time;
-        let inherited = std::mem::take(&mut contents.inherited);
-        contents.finish_build(loaded, shard_time);
+        let inherited = contents.finish_build(loaded, shard_time);
         self.reached.send_modify(|reached| reached.ready = true);
         // Freeing a large index takes long, so writes must not wait for it.
         drop(contents);
@@ -445,174 +434,11 @@ impl ShardIndex {
         matches!(waited, Ok(Ok(reached)) if !reached.ended)
     }
 
-    /// The nearest anchors of a frame that pass, nearest first, ties by id.
-    ///
-    /// # Errors
-    /// [`PositionError`] if the position or the distance is none.
-    pub fn nearest(
-        &self,
-        frame: Frame,
-        position: Ecef,
-        k: usize,
-        distance_m_max: f64,
-        filter: &mut dyn FnMut(AnchorId) -> bool,
-    ) -> Result<Vec<Neighbor<AnchorId>>, PositionError> {
-        // A view is a pointer per tree: the search itself holds no lock.
-        self.view(frame).nearest(position, k, distance_m_max, filter)
-    }
-
-    /// What can be found in a frame now. Searching it holds no lock.
-    pub fn view(&self, frame: Frame) -> contents::View {
-        self.view_for(frame, &FilterSpec::default())
-    }
-
-    /// The same with only a filter's candidates: the anchors that its viewer sees, and that have a map
-    /// if it asks for one. Its other conditions are left to the caller.
-    pub(crate) fn view_for(&self, frame: Frame, filter: &FilterSpec) -> contents::View {
-        let selection = Selection::of(filter);
-        self.contents.lock().view(frame, selection)
-    }
-
-    /// The summaries that a filter's viewer may scan; `None` while the index is being built.
-    pub(crate) fn summaries(&self, filter: &FilterSpec) -> Option<SummaryView> {
-        let contents = self.contents.lock();
-        (!contents.is_building())
-            .then(|| contents.summaries.view(&contents.positions.lists, filter))
-    }
-
-    /// The first expiry of a filter's candidates after one time, up to another.
-    pub(crate) fn first_expiry(
-        &self,
-        filter: &FilterSpec,
-        after: Timestamp,
-        until: Timestamp,
-    ) -> Option<Timestamp> {
-        let (selection, contents) = (Selection::of(filter), self.contents.lock());
-        let is_selected = |id| selection.includes(contents.positions.lists.get(id));
-        let mut due =
-            contents.expiries_after((after, Key(u128::MAX))).take_while(|it| it.0 <= until);
-        due.find(|(_, key)| AnchorId::from_key(*key).is_ok_and(is_selected)).map(|it| it.0)
-    }
-
-    /// The first ids of a range that are a filter's candidates, ascending. The index must be built.
-    pub(crate) fn candidate_ids(
-        &self,
-        mut range: KeyRange,
-        filter: &FilterSpec,
-        count_max: usize,
-    ) -> Vec<AnchorId> {
-        let Some(creator) = filter.creator.as_deref().map(radio::hash_creator) else {
-            let selection = Selection::of(filter);
-            return self.contents.lock().positions.ids(range, &selection, count_max);
-        };
-        let mut ids = Vec::new();
-        while ids.len() < count_max {
-            let mut keys = self.contents.lock().radio.keys(creator, range, count_max);
-            let next = keys.get(count_max - 1).and_then(|last| last.next());
-            self.retain_candidates(&mut keys, filter);
-            ids.extend(keys.into_iter().filter_map(|key| AnchorId::from_key(key).ok()));
-            let Some(next) = next else { break };
-            range.start = next;
-        }
-        ids.truncate(count_max);
-        ids
-    }
-
     /// The bytes of the stored feature maps; `None` unless the index is built and at this revision.
     pub(crate) fn map_bytes(&self, revision: u64) -> Option<u64> {
         let contents = self.contents.lock();
         let is_current = !contents.is_building() && self.reached.borrow().revision == revision;
-        is_current.then(|| contents.maps.total_bytes())
-    }
-
-    /// How many anchors have an audience; 0 while it is being built.
-    pub(crate) fn restricted(&self) -> u64 {
-        self.contents.lock().positions.lists.restricted() as u64
-    }
-
-    /// Keeps the keys of a filter's candidates. The index must be built.
-    pub(crate) fn retain_candidates(&self, keys: &mut Vec<Key>, filter: &FilterSpec) {
-        let sees_all = filter.viewer.is_none() || self.restricted() == 0;
-        if sees_all && filter.feature_map_format.is_none() {
-            return;
-        }
-        let selection = Selection::of(filter);
-        let is_selected = |id| selection.includes(self.contents.lock().positions.lists.get(id));
-        keys.retain(|key| AnchorId::from_key(*key).is_ok_and(is_selected));
-    }
-
-    /// Sorts the keys of anchors with links by creator. Each queue comes with the place of its creator in
-    /// `first`, or with the length of that.
-    pub(crate) fn by_creator(&self, keys: &[Key], first: &[String]) -> Vec<(usize, VecDeque<Key>)> {
-        let mut queues: BTreeMap<Option<u64>, VecDeque<Key>> = BTreeMap::new();
-        for &key in keys {
-            let creator = self.contents.lock().radio.creator_of(key);
-            queues.entry(creator).or_default().push_back(key);
-        }
-        let first = Vec::from_iter(first.iter().map(|it| Some(radio::hash_creator(it))));
-        let place = |creator| first.iter().position(|it| *it == creator).unwrap_or(first.len());
-        queues.into_iter().map(|(creator, queue)| (place(creator), queue)).collect()
-    }
-
-    /// Appends the keys of a range whose anchors may have a radio tag, ascending. The index must be
-    /// built.
-    pub(crate) fn radio_keys(&self, tag: &str, range: KeyRange, keys: &mut Vec<Key>) {
-        self.keys_of(radio::hash(tag), range, keys);
-    }
-
-    /// The same for the anchors that may have a creator.
-    pub(crate) fn creator_keys(&self, creator: &str, range: KeyRange) -> Vec<Key> {
-        let mut keys = Vec::new();
-        self.keys_of(radio::hash_creator(creator), range, &mut keys);
-        keys
-    }
-
-    /// Whether the index is built and no anchor has this radio tag.
-    pub(crate) fn lacks_tag(&self, tag: &str) -> bool {
-        self.lacks(radio::hash(tag))
-    }
-
-    /// Whether the index is built and no anchor has this creator.
-    pub(crate) fn lacks_creator(&self, creator: &str) -> bool {
-        self.lacks(radio::hash_creator(creator))
-    }
-
-    fn lacks(&self, tag: u64) -> bool {
-        let contents = self.contents.lock();
-        !contents.is_building() && contents.radio.keys(tag, KeyRange::FULL, 1).is_empty()
-    }
-
-    /// The index is locked for a batch at a time, so that a common tag does not hold up writes.
-    fn keys_of(&self, tag: u64, mut range: KeyRange, keys: &mut Vec<Key>) {
-        const BATCH: usize = 4_096;
-        loop {
-            let before = keys.len();
-            keys.extend(self.contents.lock().radio.keys(tag, range, BATCH));
-            match keys.get(before + BATCH - 1).and_then(|last| last.next()) {
-                Some(next) => range.start = next,
-                None => return,
-            }
-        }
-    }
-
-    /// Whether what is searched may show anchors that have expired since the shard was split.
-    pub fn is_inheriting(&self) -> bool {
-        self.contents.lock().is_building()
-    }
-
-    /// What a sweep may erase at a shard time, at most `rows_max` rows.
-    pub fn due(&self, now: Timestamp, rules: &contents::SweepRules) -> Due {
-        self.contents.lock().due(now, rules)
-    }
-
-    /// The first expiry after a shard time; `None` if there is none, or the index is not built yet.
-    pub fn next_expiry(&self, shard_time: Timestamp) -> Option<Timestamp> {
-        self.contents.lock().next_expiry(shard_time)
-    }
-
-    /// How many stored anchors have expired by a shard time that it has reached; 0 while it is being built.
-    pub(crate) fn expired(&self, shard_time: Timestamp) -> u64 {
-        self.contents.lock().expired(shard_time) as u64
+        is_current.then(|| contents.map_bytes())
     }
 
     /// How far the index has come, and up to `count_max` anchors that have expired by then, after a
@@ -627,17 +453,13 @@ impl ShardIndex {
         let past = contents.expiries_after(after).take_while(|it| it.0 <= reached.shard_time);
         (!contents.is_building()).then(|| (reached, past.take(count_max).collect()))
     }
-
-    /// Forgets dedup entries that were due and that no sweep finds stored any more.
-    pub fn forget_operations(&self, operations: &[(AnchorId, OperationId)]) {
-        self.contents.lock().forget_operations(operations);
-    }
 }
 
-impl Frame {
-    /// The frame that an anchor lies in; `None` for reserved ids, which no anchor has.
-    pub fn of(id: AnchorId) -> Option<Self> {
-        id.space().map(|space| Self { account: id.account(), space })
+impl Deref for ShardIndex {
+    type Target = ReplicaIndex;
+
+    fn deref(&self) -> &ReplicaIndex {
+        &self.contents
     }
 }
 

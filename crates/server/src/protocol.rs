@@ -17,6 +17,9 @@ use std::time::Duration;
 
 use anchorhold_consensus::MappedAnchor;
 use anchorhold_geometry::Ecef;
+use anchorhold_index::GroupCounts;
+use anchorhold_index::search::Listing;
+use anchorhold_index::search::nearest::NearestSearch;
 use anchorhold_model::{
     Anchor, AnchorId, Command, Epoch, Key, KeyRange, MergeStep, Merged, NodeId, Outcome, ReplicaId,
     ReplicaRole, ShardDescriptor, ShardId, Space, Timestamp,
@@ -24,7 +27,7 @@ use anchorhold_model::{
 use serde::{Deserialize, Serialize};
 
 use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, RegionSpec};
-use anchorhold_proto::query::{GroupCounts, Grouping, Order, SortKey};
+use anchorhold_proto::query::{Grouping, Order, SortKey};
 
 pub use self::survey::SurveyRequest;
 use crate::report::{DeliveryReport, LinksReport, ReportDifference, ReportExtension, ReportMark};
@@ -427,23 +430,18 @@ pub struct NearestQuery {
     pub horizontal: Option<HorizontalSpec>,
 }
 
+impl ListQuery {
+    pub(crate) fn listing(&self) -> Listing<'_> {
+        let Self { ref ranges, space, region, ref filter, limit, read: _ } = *self;
+        Listing { ranges, space, region, filter, limit }
+    }
+}
+
 impl NearestQuery {
-    /// Whether it may refuse near anchors, and so may have to look at all of them.
-    pub fn is_selective(&self) -> bool {
-        !self.filter.is_empty() || self.horizontal.is_some_and(|spec| spec.is_selective())
-    }
-
-    /// Whether an anchor passes the filter, the band of heights and the widened radius.
-    pub fn accepts(&self, anchor: &Anchor) -> bool {
-        self.filter.passes(anchor)
-            && self.horizontal.is_none_or(|spec| spec.accepts(self.position, anchor))
-    }
-
-    /// How far away an anchor is, in meters.
-    pub fn distance_m(&self, anchor: &Anchor) -> f64 {
-        let pose = &anchor.pose;
-        let at = if self.horizontal.is_some() { pose.projection() } else { pose.position() };
-        at.distance_m(self.position)
+    pub(crate) fn search(&self) -> NearestSearch<'_> {
+        let Self { keys, space, position, k, distance_m_max, ref filter, read: _, horizontal } =
+            *self;
+        NearestSearch { keys, space, position, k, distance_m_max, filter, horizontal }
     }
 }
 

@@ -9,7 +9,6 @@
 //! (`coordinator`, `api`).
 
 mod affinity;
-mod candidates;
 pub(crate) mod changes;
 mod count;
 pub mod dispatch;
@@ -20,13 +19,13 @@ mod nearest;
 mod ordered;
 mod radio;
 mod read;
-mod region;
 pub(crate) mod relay;
+mod rows;
 mod turn;
 mod usage;
 pub(crate) mod view;
 
-pub(crate) use self::read::{LIST_BYTES_MAX, millis, size};
+pub(crate) use self::read::millis;
 
 use std::sync::Arc;
 use std::time::Duration;

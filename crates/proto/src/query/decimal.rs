@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-/// The number `sign * 0.DIGITS * 10^exponent`.
-#[derive(Debug)]
-pub(super) struct Decimal {
+/// The number `sign * 0.DIGITS * 10^exponent`. All spellings of a number have one hash.
+#[derive(Debug, Hash)]
+pub struct Decimal {
     /// -1, 0 or 1.
     sign: i8,
     exponent: i64,
@@ -14,7 +14,7 @@ pub(super) struct Decimal {
 
 impl Decimal {
     /// Reads a number such as `7`, `-0.5` or `1e3`.
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
         if !unsigned.starts_with(|it: char| it.is_ascii_digit() || it == '.') {
             return None;
@@ -37,7 +37,8 @@ impl Decimal {
         })
     }
 
-    pub(super) fn compare(&self, other: &Self) -> Ordering {
+    /// Orders two numbers by their values.
+    pub fn compare(&self, other: &Self) -> Ordering {
         let size = (self.exponent, &self.digits).cmp(&(other.exponent, &other.digits));
         self.sign.cmp(&other.sign).then(if self.sign < 0 { size.reverse() } else { size })
     }

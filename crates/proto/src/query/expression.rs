@@ -13,8 +13,9 @@ use super::parser::{self, ExpressionError, Parsed};
 #[derive(Clone, Debug)]
 pub struct Expression(Arc<(String, Parsed)>);
 
+/// A node of an expression's tree.
 #[derive(Debug)]
-pub(super) enum Condition {
+pub enum Condition {
     And(Vec<Self>),
     Or(Vec<Self>),
     Not(Box<Self>),
@@ -22,7 +23,7 @@ pub(super) enum Condition {
     HasTag(String),
     Text(TextField, Comparator, String),
     Number(TextField, Comparator, Decimal),
-    /// The text has passed [`fold_case`].
+    /// The text has passed `fold_case`.
     Contains(TextField, String),
     /// Both lists ascend.
     In {
@@ -35,30 +36,34 @@ pub(super) enum Condition {
     Time(TimeField, Comparator, i128),
 }
 
+/// What an anchor may have or lack.
 #[derive(Debug)]
-pub(super) enum Field {
+pub enum Field {
     Text(TextField),
     Time(TimeField),
     Quality,
     Tags,
 }
 
+/// A field that holds text.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum TextField {
+pub enum TextField {
     Property(String),
     Alias,
     Creator,
 }
 
+/// A field that holds a time.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum TimeField {
+pub enum TimeField {
     Create,
     Update,
     Expire,
 }
 
+/// How a field is compared with a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Comparator {
+pub enum Comparator {
     Equal,
     NotEqual,
     Less,
@@ -91,7 +96,8 @@ impl Expression {
         self.0.1.needs_format_9
     }
 
-    pub(super) fn condition(&self) -> &Condition {
+    /// The root of its tree.
+    pub fn condition(&self) -> &Condition {
         &self.0.1.condition
     }
 }
@@ -147,7 +153,7 @@ impl Condition {
 }
 
 /// Whether a value is one of some ascending numbers.
-pub(super) fn is_among(value: &str, numbers: &[Decimal]) -> bool {
+pub fn is_among(value: &str, numbers: &[Decimal]) -> bool {
     !numbers.is_empty()
         && Decimal::parse(value)
             .is_some_and(|value| numbers.binary_search_by(|it| it.compare(&value)).is_ok())
@@ -191,7 +197,8 @@ impl TimeField {
 }
 
 impl Comparator {
-    pub(super) fn accepts(self, ordering: Ordering) -> bool {
+    /// Whether it holds for a field that compares so with the value.
+    pub fn accepts(self, ordering: Ordering) -> bool {
         match self {
             Self::Equal => ordering.is_eq(),
             Self::NotEqual => ordering.is_ne(),
@@ -202,7 +209,8 @@ impl Comparator {
         }
     }
 
-    pub(super) fn accepts_time(self, time: Timestamp, other_ns: i128) -> bool {
+    /// Whether it holds between a time and another in nanoseconds since the Unix epoch.
+    pub fn accepts_time(self, time: Timestamp, other_ns: i128) -> bool {
         self.accepts((i128::from(time.0) * 1_000_000).cmp(&other_ns))
     }
 }

@@ -1,14 +1,8 @@
-//! Orders candidates by time or by distance.
+//! The orders of a listing by time.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-
-use anchorhold_geometry::Ecef;
-use anchorhold_model::{Anchor, AnchorId, Key, Timestamp};
+use anchorhold_model::{Anchor, Key, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::prefilter::Candidate;
-use super::summary::POSITION_ERROR_M;
 use crate::FieldError;
 
 /// A checked `order_by`.
@@ -25,13 +19,6 @@ pub struct SortKey {
     pub rank: u64,
     /// The anchor's key, which breaks ties.
     pub key: Key,
-}
-
-/// Candidates, of which those with the lowest ranks are taken first. Few are taken, so it sorts lazily.
-#[derive(Default)]
-pub struct RankQueue {
-    added: Vec<Reverse<(u64, AnchorId)>>,
-    heap: BinaryHeap<Reverse<(u64, AnchorId)>>,
 }
 
 impl Order {
@@ -60,41 +47,10 @@ impl Order {
         SortKey { rank: self.rank(anchor.create_time, anchor.update_time), key: anchor.id.key() }
     }
 
-    fn rank(self, create_time: Timestamp, update_time: Timestamp) -> u64 {
+    /// The [`SortKey::rank`] of an anchor with these times.
+    pub fn rank(self, create_time: Timestamp, update_time: Timestamp) -> u64 {
         let time = if self.is_by_update { update_time } else { create_time };
         if self.is_descending { !time.0 } else { time.0 }
-    }
-}
-
-impl RankQueue {
-    /// Adds the candidates that come after a place in an order.
-    pub fn add_by_time(&mut self, candidates: &[Candidate], order: Order, after: Option<SortKey>) {
-        for Candidate { summary, .. } in candidates {
-            let rank = order.rank(summary.create_time, summary.update_time);
-            if after < Some(SortKey { rank, key: summary.id.key() }) {
-                self.added.push(Reverse((rank, summary.id)));
-            }
-        }
-    }
-
-    /// Adds candidates. The rank is the bits of a lower bound of the distance in meters, which ascend
-    /// with it.
-    pub fn add_by_distance(&mut self, candidates: &[Candidate], center: Ecef, is_horizontal: bool) {
-        for Candidate { summary, .. } in candidates {
-            let at = summary
-                .pose()
-                .map(|it| if is_horizontal { it.projection() } else { it.position() });
-            let bound_m = at.map_or(0.0, |at| (at.distance_m(center) - POSITION_ERROR_M).max(0.0));
-            self.added.push(Reverse((bound_m.to_bits(), summary.id)));
-        }
-    }
-
-    /// Takes the first candidate, with its rank.
-    pub fn pop(&mut self) -> Option<(u64, AnchorId)> {
-        if !self.added.is_empty() {
-            self.heap.append(&mut std::mem::take(&mut self.added).into());
-        }
-        self.heap.pop().map(|first| first.0)
     }
 }
 

@@ -3,9 +3,10 @@
 //! Invariant: a page covers one range of keys without a gap, so pages add up whatever splits and merges
 //! lie between them. A shard that does not answer fails the page.
 
+use anchorhold_index::GroupCounts;
 use anchorhold_model::{AnchorId, Key, KeyRange};
 use anchorhold_proto::Failure;
-use anchorhold_proto::query::{GroupCounts, Grouping};
+use anchorhold_proto::query::Grouping;
 use futures::StreamExt as _;
 
 use super::list::{from, salvageable, wave, wave_width_max};

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use anchorhold_index::search::{LIST_BYTES_MAX, size};
 use anchorhold_model::catalog::Failover;
 use anchorhold_model::{AccountNumber, Anchor, Key, KeyRange, Space, cover};
 use anchorhold_proto::Failure;
@@ -19,7 +20,6 @@ use super::router::{Asked, Router, keeps_changing, rounds};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::protocol::{ListQuery, Served};
-use crate::shard::{LIST_BYTES_MAX, size};
 
 /// Shards that one listing asks at once, at most: each takes one of a node's places for scans.
 const WAVE_SHARDS_MAX: usize = 8;

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use anchorhold_index::search::{LIST_BYTES_MAX, size};
 use anchorhold_model::{Anchor, KeyRange};
 use anchorhold_proto::Failure;
 use anchorhold_proto::query::{Order, SortKey};
@@ -17,7 +18,6 @@ use super::{Contributions, PageQuery};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::protocol::ListQuery;
-use crate::shard::{LIST_BYTES_MAX, size};
 
 /// A part of an ordered listing.
 #[derive(Default)]

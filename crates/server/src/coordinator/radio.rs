@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anchorhold_index::search::radio::keep_best;
 use anchorhold_model::{AccountNumber, KeyRange, ShardId};
 use anchorhold_proto::Failure;
 use anchorhold_proto::convert::{FilterSpec, ReadSpec};
@@ -16,7 +17,7 @@ use super::router::{Asked, Router, keeps_changing, rounds};
 use super::{Contributions, PageQuery, Unanswered};
 use crate::core::Core;
 use crate::deadline::Deadline;
-use crate::protocol::radio::{RadioMatch, RadioQuery, keep_best};
+use crate::protocol::radio::{RadioMatch, RadioQuery};
 
 /// What to search for.
 pub(crate) struct RadioSearch<'a> {

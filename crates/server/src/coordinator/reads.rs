@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use anchorhold_consensus::MappedAnchor;
+use anchorhold_index::GroupCounts;
 use anchorhold_model::{Anchor, AnchorId, Key};
-use anchorhold_proto::query::{GroupCounts, Grouping, Order, SortKey};
+use anchorhold_proto::query::{Grouping, Order, SortKey};
 use anchorhold_proto::v1;
 use prost::Message as _;
 

@@ -8,16 +8,19 @@ use std::collections::BTreeMap;
 use std::sync::mpsc;
 
 use anchorhold_consensus::seams::BoxFuture;
-use anchorhold_geometry::{GeoPoint, Orientation};
+use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
+use anchorhold_index::COMPACT_AFTER_SEARCHES;
+use anchorhold_index::contents::{Due, SweepRules};
 use anchorhold_model::apply::{OPERATION_KEEP_MS, OperationRecord};
 use anchorhold_model::{
-    ClassId, KeyRange, NodeId, Outcome, Pose, RequestId, ShardDescriptor, Version,
+    AccountNumber, ClassId, KeyRange, NodeId, Outcome, Pose, RequestId, ShardDescriptor, Space,
+    Version,
 };
-use anchorhold_proto::convert::AnchorDraft;
+use anchorhold_proto::convert::{AnchorDraft, FilterSpec};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use super::contents::SweepRules;
 use super::*;
 
 const SHARD: ShardId = ShardId(5);
@@ -71,7 +74,7 @@ fn operation(item: u32) -> OperationId {
     OperationId { request_id: RequestId(9), item }
 }
 
-pub(super) fn anchor(item: u32, latitude_deg: f64, expire_time: Option<u64>) -> Arc<Anchor> {
+fn anchor(item: u32, latitude_deg: f64, expire_time: Option<u64>) -> Arc<Anchor> {
     let point = GeoPoint::new(latitude_deg, 11.0, 0.0).unwrap();
     let home = GeoPoint::new(48.0, 11.0, 0.0).unwrap();
     let orientation = Orientation::IDENTITY;
@@ -206,14 +209,11 @@ fn a_forest_that_is_searched_and_not_written_becomes_one_tree() {
     bench.open(anchors[..96].to_vec());
     bench.run_work();
     let index = bench.indexes.shard(SHARD).unwrap();
-    let trees = || {
-        let snapshot = index.contents.lock().positions.forests[&ForestKey::new(EARTH)].snapshot();
-        snapshot.positions.stats().trees
-    };
+    let trees = || index.contents.lock().trees()[0];
     for anchor in &anchors[96..] {
         bench.put(1, anchor);
         bench.run_work();
-        (1..forest::COMPACT_AFTER_SEARCHES).for_each(|_| bench.indexes.note_search(&index, EARTH));
+        (1..COMPACT_AFTER_SEARCHES).for_each(|_| bench.indexes.note_search(&index, EARTH));
         assert!(bench.work.try_recv().is_err(), "each write restarts the count");
     }
     assert!(1 < trees());

@@ -14,13 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_consensus::Replica;
+use anchorhold_index::contents::SweepRules;
 use anchorhold_model::apply::{EXPIRED_KEEP_MS, OPERATION_KEEP_MS};
 use anchorhold_model::{Command, OperationId, Outcome, RequestId, Write};
 use futures::{StreamExt as _, stream};
 use metrics::counter;
 
 use crate::core::Core;
-use crate::index::contents::SweepRules;
 use crate::telemetry::name;
 
 /// When rows may be erased, as `apply` judges it, and how many at once.

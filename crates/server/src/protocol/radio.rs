@@ -1,15 +1,10 @@
 //! The search of one shard by radio ids. Needs format 3.
-//!
-//! It compares *terms*: radio ids in one spelling, and the targets of links.
 
-use std::borrow::Cow;
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
-use anchorhold_model::{Anchor, AnchorId, KeyRange};
+pub use anchorhold_index::search::radio::RadioMatch;
+use anchorhold_model::KeyRange;
 use anchorhold_proto::convert::FilterSpec;
-use anchorhold_proto::limits::RADIO_TAG_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use super::Read;
@@ -27,98 +22,4 @@ pub struct RadioQuery {
     pub limit: usize,
     /// How to read.
     pub read: Read,
-}
-
-/// An anchor that has some of the ids.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RadioMatch {
-    /// How many of them.
-    pub shared: u32,
-    /// The anchor.
-    pub anchor: Arc<Anchor>,
-}
-
-const WIFI_PREFIX: &str = "radio:wifi:";
-
-/// The term of the anchors that link to `target`. No radio id has its prefix.
-pub(crate) fn link_term(target: AnchorId) -> String {
-    format!("link:{target}")
-}
-
-/// The terms by which an anchor is found.
-pub(crate) fn terms_of(anchor: &Anchor) -> BTreeSet<Cow<'_, str>> {
-    let ids = anchor.tags.iter().filter(|tag| tag.starts_with(RADIO_TAG_PREFIX));
-    let links = anchor.links.iter().map(|link| link_term(link.target).into());
-    ids.map(|id| term(id)).chain(links).collect()
-}
-
-/// An id with its BSSID, if it has one, as twelve small digits with colons. iOS drops the leading zero of each
-/// byte, and others write capitals, hyphens or dots.
-pub(crate) fn term(id: &str) -> Cow<'_, str> {
-    let Some(address) = id.strip_prefix(WIFI_PREFIX) else { return id.into() };
-    let groups: Vec<&str> = address.split([':', '-', '.', ' ', '_']).collect();
-    let width = 12 / groups.len();
-    let fits = |group: &&str| {
-        (group.len() == width || width == 2 && group.len() == 1)
-            && group.bytes().all(|digit| digit.is_ascii_hexdigit())
-    };
-    if ![1, 2, 3, 6].contains(&groups.len()) || !groups.iter().all(fits) {
-        return id.into();
-    }
-    let digits = groups
-        .iter()
-        .flat_map(|group| std::iter::repeat_n('0', width - group.len()).chain(group.chars()));
-    let mut term = WIFI_PREFIX.to_owned();
-    for (at, digit) in digits.enumerate() {
-        term.extend((0 < at && at % 2 == 0).then_some(':'));
-        term.push(digit.to_ascii_lowercase());
-    }
-    term.into()
-}
-
-/// Keeps the `limit` best matches, best first: those with the most shared ids, ties by id. With `first`,
-/// those of these creators in their order, and then one of each other creator in turn.
-pub(crate) fn keep_best(matches: &mut Vec<RadioMatch>, first: Option<&[String]>, limit: usize) {
-    if let Some(first) = first {
-        matches.sort_by_key(|found| found.anchor.id);
-        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        let ranked = matches.drain(..).map(|found| {
-            let creator = &found.anchor.creator;
-            let place = first.iter().position(|it| it == creator).unwrap_or(first.len());
-            let turn = counts.entry(creator.clone()).or_default();
-            *turn += 1;
-            ((place, *turn), found)
-        });
-        let mut ranked: Vec<_> = ranked.collect();
-        ranked.sort_by_key(|(rank, _)| *rank);
-        matches.extend(ranked.into_iter().map(|(_, found)| found));
-    } else {
-        matches.sort_by_key(|found| (Reverse(found.shared), found.anchor.id));
-    }
-    matches.truncate(limit);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_bssid_has_one_term_however_it_is_spelled() {
-        let spellings = [
-            "3c:7:54:a:9e:1",
-            "3C-07-54-0A-9E-01",
-            "3c07.540a.9e01",
-            "3c0754-0a9e01",
-            "3C07540A9E01",
-        ];
-        for address in spellings {
-            assert_eq!(term(&format!("radio:wifi:{address}")), "radio:wifi:3c:07:54:0a:9e:01");
-        }
-        for other in
-            ["wifi:Cafe", "wifi:3c:7:54:a:9e", "wifi:3c::54:a:9e:1", "wifi:", "ble:3C:7:54:a:9e:1"]
-        {
-            let id = format!("radio:{other}");
-            assert_eq!(term(&id), id);
-        }
-    }
 }

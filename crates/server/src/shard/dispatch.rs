@@ -504,7 +504,7 @@ pub(crate) fn share(left: Duration) -> Duration {
 
 /// Whether it looks at records until enough of them pass a filter, or searches maps. It cannot go on elsewhere.
 fn may_read_all(request: &ShardRequest) -> bool {
-    matches!(request, ShardRequest::Nearest(query) if query.is_selective())
+    matches!(request, ShardRequest::Nearest(query) if query.search().is_selective())
         || matches!(request, ShardRequest::Radio(query) | ShardRequest::Linked(query, _) if !query.filter.is_empty())
         || matches!(request, ShardRequest::Localize(_))
 }

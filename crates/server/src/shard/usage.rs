@@ -7,10 +7,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use anchorhold_consensus::Replica;
+use anchorhold_index::Rows as _;
+use anchorhold_index::search::NoAnswer;
+use anchorhold_index::search::list::visit_ids;
 use anchorhold_model::{Anchor, AnchorId, KeyRange, ShardState, row};
 
 use super::Routed;
-use super::read::{failed, visit_ids};
+use super::rows::ReplicaRows;
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::index::ShardIndex;
@@ -103,12 +106,12 @@ async fn visit_creator(
             Some(index) => {
                 let found = index.creator_keys(creator, keys).into_iter();
                 let ids = Vec::from_iter(found.filter_map(|key| AnchorId::from_key(key).ok()));
-                visit_ids(replica, &ids, &mut visit).map(drop)
+                visit_ids(&ReplicaRows(replica), &ids, &mut visit).map(drop)
             }
-            None => replica.scan_anchors(keys, &mut visit),
+            None => ReplicaRows(replica).scan_anchors(keys, &mut visit),
         };
     });
-    result.map_err(failed)
+    Ok(result.map_err(NoAnswer::Rows)?)
 }
 
 /// The shard's index once it has reached a state; `None` while it is being built.

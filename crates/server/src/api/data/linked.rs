@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_consensus::FORMAT_6;
 use anchorhold_device::links::{place, resolved};
+use anchorhold_index::radio_terms::link_term;
 use anchorhold_model::link::SOURCES_RADIUS_M;
 use anchorhold_model::{Rejection, cover};
 use anchorhold_proto::convert::{FilterSpec, ReadSpec};
@@ -22,7 +23,6 @@ use crate::auth::own;
 use crate::coordinator::Contributions;
 use crate::coordinator::failure::refused;
 use crate::coordinator::radio::RadioSearch;
-use crate::protocol::radio::link_term;
 
 /// Fewer anchors are cheaper to read by id than to list again.
 const DIGEST_ANCHORS_MIN: usize = 16;

@@ -5,12 +5,11 @@
 
 use std::process::Command;
 
+use anchorhold_index::FOREST_POINTS;
 use anchorhold_model::{FeatureMap, Link, row};
-use anchorhold_proto::query::Summary;
 
 use super::spaces::local_anchor;
 use super::*;
-use crate::index::positions::FOREST_POINTS;
 
 const KIND_VARIABLE: &str = "ANCHORHOLD_TEST_MEMORY_KIND";
 const ANCHORS: u32 = 3_000;
@@ -128,32 +127,15 @@ fn measure(kind: String) {
     let built = heap_bytes() - before;
     // The worst moment of a split: the old index is still there, and the new ones hold all anchors.
     let _inherited = index.contents.lock().inheritance();
-    let _loaded = Loaded::scan(&source, bench.indexes.config).unwrap();
+    let _loaded = Loaded::scan(
+        &|anchor, operation| scan(&source, anchor, operation),
+        bench.indexes.config,
+        true,
+    )
+    .unwrap();
     let [rows, built, split] =
         [rows, built, heap_bytes() - before].map(|it| it / u64::from(ANCHORS));
     println!("\nbytes: {rows} {built} {split}");
-}
-
-#[test]
-fn a_summary_takes_at_most_120_bytes() {
-    const COUNT: u32 = 30_000;
-    let Ok(order) = std::env::var(KIND_VARIABLE) else {
-        for order in ["ascending", "random"] {
-            let mut command = Command::new(std::env::current_exe().unwrap());
-            command.args(["a_summary_takes_at_most_120_bytes", "--nocapture"]);
-            assert!(command.env(KIND_VARIABLE, order).status().unwrap().success(), "{order}");
-        }
-        return;
-    };
-    let mut all = Vec::from_iter((0..COUNT).map(|item| Summary::of(&anchor(item, 0.0, None))));
-    if order == "ascending" {
-        all.sort_unstable();
-    }
-    let (before, mut summaries) = (heap_bytes(), summaries::Summaries::default());
-    all.iter().for_each(|summary| summaries.insert(summary, true));
-    let bytes = (heap_bytes() - before) / u64::from(COUNT);
-    println!("{order}: {bytes} B for each summary");
-    assert!((70..=120).contains(&bytes));
 }
 
 #[test]

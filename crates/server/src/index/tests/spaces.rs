@@ -1,10 +1,11 @@
 //! Local spaces, which have a forest only while they have many public anchors.
 
+use anchorhold_index::FOREST_POINTS;
+use anchorhold_localization::Neighbor;
 use anchorhold_model::LocalPosition;
 
 use super::horizontal::{ANY_HEIGHT, open};
 use super::*;
-use crate::index::positions::FOREST_POINTS;
 
 pub(super) fn local_anchor(item: u32, space: u32) -> Anchor {
     let position = LocalPosition::new([item % 5, item % 7, item % 1_009].map(f64::from)).unwrap();
@@ -58,7 +59,7 @@ async fn a_space_is_searched_exactly_while_it_gains_and_loses_its_forest() {
                 }
                 check(&index, &all);
             }
-            assert_eq!(index.contents.lock().positions.forests.len(), forests);
+            assert_eq!(index.contents.lock().trees().len(), forests);
         }
         bench.run_work();
         assert!(bench.indexes.request_projections(&index));

@@ -15,9 +15,9 @@ use anchorhold_localization::Neighbor;
 use anchorhold_model::AnchorId;
 
 use super::{ListedAnchor, Posting};
-use crate::index::forest::ForestKey;
-use crate::index::radio::hash;
-use crate::index::sorted_set::{self, SortedSet};
+use crate::forest::ForestKey;
+use crate::radio::hash;
+use crate::sorted_set::{self, SortedSet};
 
 /// The curve has cells of 8 mm, so that 32 bits reach 16,777 km from the origin.
 const CELLS_PER_M: f64 = 128.0;
@@ -26,17 +26,17 @@ type Node = sorted_set::Node<Posting<true>, Box<Bounds>>;
 
 /// The postings of all lists, ordered by position.
 #[derive(Clone, Default)]
-pub(in crate::index) struct SpatialPostings(SortedSet<Posting<true>, Box<Bounds>>);
+pub(crate) struct SpatialPostings(SortedSet<Posting<true>, Box<Bounds>>);
 
 /// A search for the `k` nearest anchors of some lists in one frame.
-pub(in crate::index) struct ListSearch<'a> {
-    pub(in crate::index) frame: ForestKey,
-    pub(in crate::index) lists: &'a [u64],
-    pub(in crate::index) center: Ecef,
+pub(crate) struct ListSearch<'a> {
+    pub(crate) frame: ForestKey,
+    pub(crate) lists: &'a [u64],
+    pub(crate) center: Ecef,
     /// Whether distances are those of projections.
-    pub(in crate::index) is_horizontal: bool,
-    pub(in crate::index) k: usize,
-    pub(in crate::index) distance_m_max: f64,
+    pub(crate) is_horizontal: bool,
+    pub(crate) k: usize,
+    pub(crate) distance_m_max: f64,
 }
 
 /// Of all anchors below a node.
@@ -79,7 +79,7 @@ impl SpatialPostings {
     }
 
     /// The nearest anchors that pass, nearest first, ties by id. The filter sees an anchor at most once.
-    pub(in crate::index) fn nearest(
+    pub(crate) fn nearest(
         &self,
         search: &ListSearch<'_>,
         filter: &mut dyn FnMut(&ListedAnchor) -> bool,
@@ -228,8 +228,8 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::*;
-    use crate::index::lists::Lists;
-    use crate::index::tests::anchor;
+    use crate::lists::Lists;
+    use crate::tests::anchor;
 
     /// A point of a grid with three floors, so that many distances tie.
     fn grid_point(random: &mut StdRng, side: i32) -> Ecef {

@@ -16,17 +16,17 @@ const CAPACITY_STEP: usize = 4;
 type VisitSlice<'a, 'b, T, S> = dyn FnMut(&'a [T], Option<&'a OnceLock<S>>) -> bool + 'b;
 
 #[derive(Clone)]
-pub(super) struct SortedSet<T, S = ()> {
+pub(crate) struct SortedSet<T, S = ()> {
     root: Arc<Node<T, S>>,
 }
 
 #[derive(Clone)]
-pub(super) struct Node<T, S> {
+pub(crate) struct Node<T, S> {
     /// Ascending. In a branch, the first item of each child.
-    pub(super) items: Vec<T>,
+    pub(crate) items: Vec<T>,
     /// Empty in a leaf.
-    pub(super) children: Vec<Arc<Self>>,
-    pub(super) summary: OnceLock<S>,
+    pub(crate) children: Vec<Arc<Self>>,
+    pub(crate) summary: OnceLock<S>,
 }
 
 impl<T, S> Default for SortedSet<T, S> {
@@ -36,12 +36,12 @@ impl<T, S> Default for SortedSet<T, S> {
 }
 
 impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
-    pub(super) fn root(&self) -> &Node<T, S> {
+    pub(crate) fn root(&self) -> &Node<T, S> {
         &self.root
     }
 
     /// The item that equals this one.
-    pub(super) fn get(&self, item: &T) -> Option<&T> {
+    pub(crate) fn get(&self, item: &T) -> Option<&T> {
         let mut node = &*self.root;
         loop {
             match node.items.binary_search(item) {
@@ -52,7 +52,7 @@ impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
     }
 
     /// Adds an item, in the place of an equal one.
-    pub(super) fn insert(&mut self, item: &T) {
+    pub(crate) fn insert(&mut self, item: &T) {
         Arc::make_mut(&mut self.root).edit_leaf(item, |items, item| {
             let at = match items.binary_search(item) {
                 Ok(at) => return items[at].clone_from(item),
@@ -70,7 +70,7 @@ impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
         }
     }
 
-    pub(super) fn remove(&mut self, item: &T) {
+    pub(crate) fn remove(&mut self, item: &T) {
         Arc::make_mut(&mut self.root).edit_leaf(item, |items, item| {
             let Ok(at) = items.binary_search(item) else { return };
             items.remove(at);
@@ -84,12 +84,12 @@ impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
     }
 
     /// Visits the items after those that `is_before` accepts, ascending, until `visit` returns false.
-    pub(super) fn scan(&self, is_before: &dyn Fn(&T) -> bool, visit: &mut dyn FnMut(&T) -> bool) {
+    pub(crate) fn scan(&self, is_before: &dyn Fn(&T) -> bool, visit: &mut dyn FnMut(&T) -> bool) {
         self.scan_slices(is_before, &mut |items, _| items.iter().all(&mut *visit));
     }
 
     /// The same for the items of one leaf at a time. No slice is empty.
-    pub(super) fn scan_slices<'a>(
+    pub(crate) fn scan_slices<'a>(
         &'a self,
         is_before: &dyn Fn(&T) -> bool,
         visit: &mut VisitSlice<'a, '_, T, S>,
@@ -103,7 +103,7 @@ impl<T, S> Node<T, S> {
         Arc::new(Self { items, children, summary: OnceLock::new() })
     }
 
-    pub(super) fn is_leaf(&self) -> bool {
+    pub(crate) fn is_leaf(&self) -> bool {
         self.children.is_empty()
     }
 

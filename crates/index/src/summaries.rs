@@ -6,17 +6,19 @@
 
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
-use anchorhold_proto::query::{Candidate, Leaf, LeafTotals, Prefilter, Summary};
 
-use super::lists::{IdPostings, Lists};
-use super::readers::Selection;
-use super::sorted_set::SortedSet;
+use crate::groups::{Leaf, LeafTotals};
+use crate::lists::{IdPostings, Lists};
+use crate::prefilter::{Candidate, Prefilter};
+use crate::readers::Selection;
+use crate::sorted_set::SortedSet;
+use crate::summary::Summary;
 
 /// Summaries of each set or list that one batch tests, about.
 pub(crate) const BATCH_SUMMARIES: usize = 1_024;
 
 #[derive(Clone, Default)]
-pub(super) struct Summaries {
+pub(crate) struct Summaries {
     public: SortedSet<Summary, LeafTotals>,
     restricted: SortedSet<Summary, LeafTotals>,
 }
@@ -29,7 +31,7 @@ pub(crate) struct SummaryView {
 }
 
 impl Summaries {
-    pub(super) fn insert(&mut self, summary: &Summary, is_public: bool) {
+    pub(crate) fn insert(&mut self, summary: &Summary, is_public: bool) {
         let Self { public, restricted } = self;
         let (set, other) = if is_public { (public, restricted) } else { (restricted, public) };
         set.insert(summary);
@@ -38,12 +40,12 @@ impl Summaries {
         }
     }
 
-    pub(super) fn remove(&mut self, id: AnchorId) {
+    pub(crate) fn remove(&mut self, id: AnchorId) {
         self.public.remove(&Summary::key(id));
         self.restricted.remove(&Summary::key(id));
     }
 
-    pub(super) fn view(&self, lists: &Lists, filter: &FilterSpec) -> SummaryView {
+    pub(crate) fn view(&self, lists: &Lists, filter: &FilterSpec) -> SummaryView {
         let is_token = filter.viewer.is_some();
         let lists = is_token.then(|| (lists.snapshot_by_id(), Selection::of(filter).lists));
         SummaryView { summaries: self.clone(), lists }

@@ -15,13 +15,12 @@ use std::collections::BTreeMap;
 use anchorhold_geometry::Ecef;
 use anchorhold_localization::{ForestConfig, PositionIndex};
 use anchorhold_model::AnchorId;
-use anchorhold_storage::StateError;
 
-use super::Source;
-use super::forest::{Forest, ForestKey, Snapshot, index_of};
+use crate::forest::{Forest, ForestKey, Snapshot, index_of};
+use crate::{RowsError, ScanRecords};
 
 /// Whether an index has projections.
-pub(super) enum Projections {
+pub(crate) enum Projections {
     Unused,
     /// The index is not built yet, and is to be built with them.
     Wanted,
@@ -30,29 +29,30 @@ pub(super) enum Projections {
     Built,
 }
 
-pub(super) type Scanned = BTreeMap<ForestKey, PositionIndex<AnchorId>>;
+/// What a [`ProjectionBuild`] has found.
+pub type Scanned = BTreeMap<ForestKey, PositionIndex<AnchorId>>;
 
 /// A build that has begun, to run off the lock.
-pub(super) struct ProjectionBuild {
+pub struct ProjectionBuild {
     config: ForestConfig,
     /// The anchors that the forests held when it began: the records have expired ones too.
     indexed: BTreeMap<ForestKey, Snapshot>,
 }
 
 impl Projections {
-    pub(super) fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         !matches!(self, Self::Unused)
     }
 
     /// Notes a change of the forests for the build under way, if there is one.
-    pub(super) fn note(&mut self, key: ForestKey, id: AnchorId, projection: Option<Ecef>) {
+    pub(crate) fn note(&mut self, key: ForestKey, id: AnchorId, projection: Option<Ecef>) {
         if let Self::Building(changed) = self {
             changed.insert((key, id), projection);
         }
     }
 
     /// Begins a build, unless one has begun before or there is no forest.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &mut self,
         config: ForestConfig,
         forests: &BTreeMap<ForestKey, Forest>,
@@ -71,7 +71,7 @@ impl Projections {
 
     /// Gives the forests what was scanned, with the changes since on top. False if the scan has failed or
     /// has missed an anchor, as after a split: the next search begins another build.
-    pub(super) fn finish(
+    pub(crate) fn finish(
         &mut self,
         config: ForestConfig,
         scanned: Option<Scanned>,
@@ -102,9 +102,12 @@ impl Projections {
 
 impl ProjectionBuild {
     /// Scans all records of the shard.
-    pub(super) fn run(self, source: &dyn Source) -> Result<Scanned, StateError> {
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    pub fn run(self, scan: &ScanRecords<'_>) -> Result<Scanned, RowsError> {
         let mut points: BTreeMap<ForestKey, Vec<(AnchorId, Ecef)>> = BTreeMap::new();
-        source.scan(
+        scan(
             &mut |anchor| {
                 if let Some(key) = ForestKey::of(anchor.id) {
                     let indexed = self.indexed.get(&key);
@@ -117,7 +120,7 @@ impl ProjectionBuild {
         )?;
         let forest = |(key, points)| {
             let forest = index_of(self.config, points);
-            Ok((key, forest.map_err(|error| StateError::Damaged { reason: error.to_string() })?))
+            Ok((key, forest.map_err(RowsError::new)?))
         };
         points.into_iter().map(forest).collect()
     }

@@ -7,43 +7,42 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use anchorhold_geometry::{GeoPoint, Orientation};
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space, Timestamp};
-
-use super::decimal::Decimal;
-use crate::limits::EXPRESSION_LIST_VALUES_MAX;
+use anchorhold_proto::limits::EXPRESSION_LIST_VALUES_MAX;
+use anchorhold_proto::query::Decimal;
 
 /// A summary's position is nearer than this to its anchor's, in meters.
-pub const POSITION_ERROR_M: f64 = 0.02;
+pub(crate) const POSITION_ERROR_M: f64 = 0.02;
 /// The whole numbers that a comparison looks up one by one, in their usual spelling: priorities, ratings
 /// and most floors.
-pub(super) const SMALL_NUMBERS: [&str; 16] =
+pub(crate) const SMALL_NUMBERS: [&str; 16] =
     ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15"];
 /// How many values a fixed-point coordinate has.
 const STEPS: f64 = 4_294_967_296.0;
 
 /// An anchor in 80 bytes. Summaries are equal and ordered by their ids alone.
 #[derive(Clone, Copy, Debug)]
-pub struct Summary {
+pub(crate) struct Summary {
     /// The anchor's id.
-    pub id: AnchorId,
-    pub(super) create_time: Timestamp,
-    pub(super) update_time: Timestamp,
-    pub(super) position: FixedPosition,
-    pub(super) terms: BloomFilter,
+    pub(crate) id: AnchorId,
+    pub(crate) create_time: Timestamp,
+    pub(crate) update_time: Timestamp,
+    pub(crate) position: FixedPosition,
+    pub(crate) terms: BloomFilter,
 }
 
 /// Longitude, latitude and height, or x, y and z in a local space, each by [`to_fixed`].
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct FixedPosition {
-    pub(super) x: u32,
-    pub(super) y: u32,
-    pub(super) z: u32,
+pub(crate) struct FixedPosition {
+    pub(crate) x: u32,
+    pub(crate) y: u32,
+    pub(crate) z: u32,
     /// Web Mercator's y, from the north. Its x is the longitude.
-    pub(super) mercator_y: u32,
+    pub(crate) mercator_y: u32,
 }
 
 /// A value that a filter can ask for by equality.
 #[derive(Hash)]
-pub(super) enum Term<'a> {
+pub(crate) enum Term<'a> {
     Property(&'a str, &'a str),
     /// The property with this key is a number, but none of [`SMALL_NUMBERS`].
     OtherNumber(&'a str),
@@ -56,18 +55,18 @@ pub(super) enum Term<'a> {
 
 /// 256 bits, of which a term sets eight, or two. It never leaves its process, so the hash may change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct BloomFilter([u64; 4]);
+pub(crate) struct BloomFilter([u64; 4]);
 
 /// Up to 128 terms, against which a Bloom filter is tested at once.
 ///
 /// For each byte of a filter's words and each value of that byte, it has the set of the terms with a bit in
 /// this value. That takes 128 KiB. A term sets one bit in each half of a word, so a word takes eight
 /// lookups, whatever the number of terms.
-pub(super) struct TermSet(Vec<[[u128; 256]; 8]>);
+pub(crate) struct TermSet(Vec<[[u128; 256]; 8]>);
 
 impl Summary {
     /// Summarizes an anchor.
-    pub fn of(anchor: &Anchor) -> Self {
+    pub(crate) fn of(anchor: &Anchor) -> Self {
         let Anchor { id, create_time, update_time, .. } = *anchor;
         let other_numbers = anchor.properties.iter().filter(|(_, value)| {
             !SMALL_NUMBERS.contains(&value.as_str()) && Decimal::parse(value).is_some()
@@ -84,13 +83,13 @@ impl Summary {
     }
 
     /// A value that equals the summary of this id, to find that in a set.
-    pub fn key(id: AnchorId) -> Self {
+    pub(crate) fn key(id: AnchorId) -> Self {
         let (create_time, update_time, position, terms) = Default::default();
         Self { id, create_time, update_time, position, terms }
     }
 
     /// The anchor's position within [`POSITION_ERROR_M`]. `None` if rounding has made it invalid.
-    pub(super) fn pose(&self) -> Option<Pose> {
+    pub(crate) fn pose(&self) -> Option<Pose> {
         let FixedPosition { x, y, z, .. } = self.position;
         let meters = |fixed: u32| from_fixed(fixed.into(), COORDINATE_M_MAX);
         let orientation = Orientation::IDENTITY;
@@ -113,7 +112,7 @@ impl Summary {
 }
 
 impl FixedPosition {
-    pub(super) fn of(pose: &Pose) -> Self {
+    pub(crate) fn of(pose: &Pose) -> Self {
         match pose {
             Pose::Geo { point, .. } => Self {
                 x: to_fixed(point.longitude_deg(), 180.0),
@@ -135,17 +134,17 @@ impl FixedPosition {
     clippy::cast_sign_loss,
     reason = "it is meant to round down and to saturate"
 )]
-pub(super) fn to_fixed(value: f64, bound: f64) -> u32 {
+pub(crate) fn to_fixed(value: f64, bound: f64) -> u32 {
     ((value + bound) / (2.0 * bound) * STEPS) as u32
 }
 
 /// The middle of the values that [`to_fixed`] maps to `fixed`.
-pub(super) fn from_fixed(fixed: f64, bound: f64) -> f64 {
+pub(crate) fn from_fixed(fixed: f64, bound: f64) -> f64 {
     (fixed + 0.5) / STEPS * (2.0 * bound) - bound
 }
 
 impl BloomFilter {
-    pub(super) fn of<'a>(terms: impl IntoIterator<Item = Term<'a>>) -> Self {
+    pub(crate) fn of<'a>(terms: impl IntoIterator<Item = Term<'a>>) -> Self {
         let mut words = [0; 4];
         for term in terms {
             let mut hasher = DefaultHasher::new();
@@ -164,19 +163,19 @@ impl BloomFilter {
         Self(words)
     }
 
-    pub(super) fn union(self, other: Self) -> Self {
+    pub(crate) fn union(self, other: Self) -> Self {
         Self([0, 1, 2, 3].map(|at| self.0[at] | other.0[at]))
     }
 
     /// False only if it lacks one of the other's terms.
-    pub(super) fn may_include(&self, other: &Self) -> bool {
+    pub(crate) fn may_include(&self, other: &Self) -> bool {
         (0..4).fold(0, |missing, at| missing | (other.0[at] & !self.0[at])) == 0
     }
 }
 
 impl TermSet {
     /// No term may be a [`Term::OtherNumber`], which sets fewer bits.
-    pub(super) fn of<'a>(terms: impl IntoIterator<Item = Term<'a>>) -> Self {
+    pub(crate) fn of<'a>(terms: impl IntoIterator<Item = Term<'a>>) -> Self {
         const { assert!(EXPRESSION_LIST_VALUES_MAX <= u128::BITS as usize) };
         let mut words = vec![[[0; 256]; 8]; 4];
         for (number, term) in terms.into_iter().enumerate() {
@@ -195,7 +194,7 @@ impl TermSet {
     }
 
     /// False only if the filter has none of the terms.
-    pub(super) fn may_meet(&self, filter: &BloomFilter) -> bool {
+    pub(crate) fn may_meet(&self, filter: &BloomFilter) -> bool {
         let with_both_bits = |word: usize| {
             let (tables, bytes) = (&self.0[word], filter.0[word].to_le_bytes());
             let of = |byte: usize| tables[byte][usize::from(bytes[byte])];

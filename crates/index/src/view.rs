@@ -8,11 +8,11 @@ use anchorhold_localization::{Neighbor, PositionError};
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::HorizontalSpec;
 
-use super::Frame;
-use super::forest::{Forest, ForestKey, Point, Snapshot};
-use super::lists::{ListSearch, SpatialPostings};
-use super::positions::{Location, Positions};
-use super::readers::{EVERYONE, Selection};
+use crate::Frame;
+use crate::forest::{Forest, ForestKey, Point, Snapshot};
+use crate::lists::{ListSearch, SpatialPostings};
+use crate::positions::{Location, Positions};
+use crate::readers::{EVERYONE, Selection};
 
 /// What is searched before an index is built: what the shard had before its split, both
 /// sides' anchors, or what the shards had that it was merged from.
@@ -34,7 +34,7 @@ pub struct Inherited {
 }
 
 /// An anchor and where it is now; `None` if it was deleted.
-pub(super) type Change<'a> = (AnchorId, Option<&'a Location>);
+pub(crate) type Change<'a> = (AnchorId, Option<&'a Location>);
 
 impl Inherited {
     /// The same for the keys of a range only.
@@ -44,7 +44,7 @@ impl Inherited {
 }
 
 impl Inheritance {
-    pub(super) fn of(positions: &Positions) -> Self {
+    pub(crate) fn of(positions: &Positions) -> Self {
         let forests = positions.forests.iter().map(|(key, forest)| (*key, forest.snapshot()));
         let (range, forests) = (KeyRange::FULL, Arc::new(forests.collect()));
         let (sparse, lists) = (positions.sparse.snapshot(), positions.lists.snapshot());
@@ -52,31 +52,31 @@ impl Inheritance {
     }
 
     /// The same with later changes on top.
-    pub(super) fn with_changes<'a>(mut self, changes: impl Iterator<Item = Change<'a>>) -> Self {
+    pub(crate) fn with_changes<'a>(mut self, changes: impl Iterator<Item = Change<'a>>) -> Self {
         Arc::make_mut(&mut self.changed).extend(changes.map(|(id, now)| (id, now.cloned())));
         self
     }
 
     /// The same for the keys of a range only.
-    pub(super) fn within(mut self, range: &KeyRange) -> Self {
+    pub fn within(mut self, range: &KeyRange) -> Self {
         Arc::make_mut(&mut self.changed).retain(|id, _| range.contains_id(*id));
         let parts = self.parts.iter().filter(|part| part.range.overlaps(range));
         Self { parts: parts.map(|part| part.within(range)).collect(), changed: self.changed }
     }
 
     /// Adds the inheritance of another range.
-    pub(super) fn append(&mut self, other: Self) {
+    pub fn append(&mut self, other: Self) {
         self.parts.extend(other.parts);
         Arc::make_mut(&mut self.changed).extend(Arc::unwrap_or_clone(other.changed));
     }
 
     /// One forest of each part. The forests of a part all have projections, or none has.
-    pub(super) fn first_forests(&self) -> impl Iterator<Item = &Snapshot> {
+    pub(crate) fn first_forests(&self) -> impl Iterator<Item = &Snapshot> {
         self.parts.iter().filter_map(|part| part.forests.values().next())
     }
 
     /// The selected anchors of a frame, with later changes on top.
-    pub(super) fn view<'a>(
+    pub(crate) fn view<'a>(
         &self,
         frame: Frame,
         selection: Selection,
@@ -124,7 +124,7 @@ struct ViewPart {
 
 impl View {
     /// The selected anchors of a frame, in an index that is built.
-    pub(super) fn of(positions: &Positions, frame: Frame, selection: Selection) -> Self {
+    pub(crate) fn of(positions: &Positions, frame: Frame, selection: Selection) -> Self {
         let key = ForestKey::new(frame);
         let forest = positions.forests.get(&key).filter(|_| selection.has_public);
         let (range, forest) = (KeyRange::FULL, forest.map(Forest::snapshot));
@@ -134,7 +134,7 @@ impl View {
     }
 
     /// Whether a horizontal search of it is fast, and breaks ties as brute force does.
-    pub(crate) fn has_projections(&self) -> bool {
+    pub fn has_projections(&self) -> bool {
         self.parts.iter().filter_map(|part| part.forest.as_ref()).all(Snapshot::has_projections)
     }
 

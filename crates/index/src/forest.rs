@@ -10,39 +10,39 @@ use anchorhold_localization::{
 };
 use anchorhold_model::{AnchorId, Key, KeyRange, Pose, Space};
 
-use super::Frame;
+use crate::Frame;
 
 /// Fewer points get no tree, which takes more memory than they do.
 const TREE_POINTS_MIN: usize = 64;
 
 /// Searches without a write in between, after which a forest's trees are merged into one.
-pub(super) const COMPACT_AFTER_SEARCHES: u32 = 64;
+pub const COMPACT_AFTER_SEARCHES: u32 = 64;
 
 /// Names a frame, and its forest. They are in the order of their anchors' ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ForestKey {
     /// The first key of its frame.
-    pub(super) start: Key,
+    pub(crate) start: Key,
 }
 
 impl ForestKey {
-    pub(super) fn new(frame: Frame) -> Self {
+    pub(crate) fn new(frame: Frame) -> Self {
         Self { start: KeyRange::of_space(frame.account, frame.space).start }
     }
 
-    pub(super) fn of(id: AnchorId) -> Option<Self> {
+    pub(crate) fn of(id: AnchorId) -> Option<Self> {
         Frame::of(id).map(Self::new)
     }
 }
 
 /// The projection of a position in a local space.
-pub(super) fn project_local(position: Ecef) -> Ecef {
+pub(crate) fn project_local(position: Ecef) -> Ecef {
     let [x_m, y_m, _] = position.xyz_m();
     Ecef::new([x_m, y_m, 0.0])
 }
 
 /// An index of these points.
-pub(super) fn index_of(
+pub(crate) fn index_of(
     config: ForestConfig,
     points: Vec<(AnchorId, Ecef)>,
 ) -> Result<PositionIndex<AnchorId>, PositionError> {
@@ -55,39 +55,39 @@ pub(super) fn index_of(
 
 /// Where an anchor is indexed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Point {
-    pub(super) position: Ecef,
+pub(crate) struct Point {
+    pub(crate) position: Ecef,
     /// `None` if no forest of projections needs it.
-    pub(super) projection: Option<Ecef>,
+    pub(crate) projection: Option<Ecef>,
 }
 
 impl Point {
-    pub(super) fn of(pose: &Pose, is_projected: bool) -> Self {
+    pub(crate) fn of(pose: &Pose, is_projected: bool) -> Self {
         Self { position: pose.position(), projection: is_projected.then(|| pose.projection()) }
     }
 }
 
-pub(super) struct Forest {
+pub(crate) struct Forest {
     positions: PositionIndex<AnchorId>,
-    pub(super) projections: Option<PositionIndex<AnchorId>>,
+    pub(crate) projections: Option<PositionIndex<AnchorId>>,
     searches_since_write: u32,
 }
 
 /// A [`Forest`] at one moment.
 #[derive(Clone)]
-pub(super) struct Snapshot {
-    pub(super) positions: PositionSnapshot<AnchorId>,
-    pub(super) projections: Option<PositionSnapshot<AnchorId>>,
+pub(crate) struct Snapshot {
+    pub(crate) positions: PositionSnapshot<AnchorId>,
+    pub(crate) projections: Option<PositionSnapshot<AnchorId>>,
 }
 
 impl Forest {
-    pub(super) fn new(config: ForestConfig, is_projected: bool) -> Self {
+    pub(crate) fn new(config: ForestConfig, is_projected: bool) -> Self {
         let projections = is_projected.then(|| PositionIndex::new(config));
         Self { positions: PositionIndex::new(config), projections, searches_since_write: 0 }
     }
 
     /// With projections if all points have one.
-    pub(super) fn from_points(
+    pub(crate) fn from_points(
         config: ForestConfig,
         points: Vec<(AnchorId, Point)>,
     ) -> Result<Self, PositionError> {
@@ -99,14 +99,14 @@ impl Forest {
         Ok(Self { positions, projections: projections.transpose()?, searches_since_write: 0 })
     }
 
-    pub(super) fn upsert(&mut self, id: AnchorId, point: Point) -> Result<(), PositionError> {
+    pub(crate) fn upsert(&mut self, id: AnchorId, point: Point) -> Result<(), PositionError> {
         self.searches_since_write = 0;
         self.positions.upsert(id, point.position)?;
         let both = self.projections.as_mut().zip(point.projection);
         both.map_or(Ok(()), |(projections, projection)| projections.upsert(id, projection))
     }
 
-    pub(super) fn remove(&mut self, id: AnchorId) {
+    pub(crate) fn remove(&mut self, id: AnchorId) {
         self.searches_since_write = 0;
         self.positions.remove(id);
         if let Some(projections) = &mut self.projections {
@@ -114,50 +114,50 @@ impl Forest {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.positions.len()
     }
 
     /// The first ids from a key on, ascending.
-    pub(super) fn ids_from(&self, start: Key, count_max: usize) -> Vec<AnchorId> {
+    pub(crate) fn ids_from(&self, start: Key, count_max: usize) -> Vec<AnchorId> {
         self.positions.current().items_from(&|id| id.key() < start, count_max)
     }
 
-    pub(super) fn snapshot(&self) -> Snapshot {
+    pub(crate) fn snapshot(&self) -> Snapshot {
         let projections = self.projections.as_ref().map(PositionIndex::snapshot);
         Snapshot { positions: self.positions.snapshot(), projections }
     }
 
     /// The next merge that either forest needs.
-    pub(super) fn maintain(&mut self) -> Option<MergeJob<AnchorId>> {
+    pub(crate) fn maintain(&mut self) -> Option<MergeJob<AnchorId>> {
         self.positions.maintain().or_else(|| self.projections.as_mut()?.maintain())
     }
 
     /// Counts a search. Returns whether there were enough since the last write to compact the forest.
-    pub(super) fn note_search(&mut self) -> bool {
+    pub(crate) fn note_search(&mut self) -> bool {
         self.searches_since_write = self.searches_since_write.saturating_add(1);
         COMPACT_AFTER_SEARCHES <= self.searches_since_write
     }
 
     /// A merge of all trees of either forest, if that is worth its cost.
-    pub(super) fn compact(&mut self) -> Option<MergeJob<AnchorId>> {
+    pub(crate) fn compact(&mut self) -> Option<MergeJob<AnchorId>> {
         self.positions.compact().or_else(|| self.projections.as_mut()?.compact())
     }
 
-    pub(super) fn install(&mut self, merged: MergedTree<AnchorId>) {
+    pub(crate) fn install(&mut self, merged: MergedTree<AnchorId>) {
         let projections = self.projections.as_mut().filter(|forest| forest.awaits(&merged));
         projections.unwrap_or(&mut self.positions).install(merged);
     }
 }
 
 impl Snapshot {
-    pub(super) fn has_projections(&self) -> bool {
+    pub(crate) fn has_projections(&self) -> bool {
         self.projections.is_some()
     }
 
     /// Its projections. If it has none they are derived from the positions, which is slow and rounds
     /// differently for each height.
-    pub(super) fn projections(
+    pub(crate) fn projections(
         &self,
         space: Space,
     ) -> Result<PositionSnapshot<AnchorId>, PositionError> {

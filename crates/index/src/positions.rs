@@ -16,41 +16,41 @@ use anchorhold_geometry::Ecef;
 use anchorhold_localization::{ForestConfig, PositionError};
 use anchorhold_model::{Anchor, AnchorId, KeyRange, Space};
 
-use super::Frame;
-use super::forest::{Forest, ForestKey, Point, project_local};
-use super::lists::{ListedAnchor, Lists};
-use super::projections::Projections;
-use super::readers::{EVERYONE, Selection, lists_of};
+use crate::Frame;
+use crate::forest::{Forest, ForestKey, Point, project_local};
+use crate::lists::{ListedAnchor, Lists};
+use crate::projections::Projections;
+use crate::readers::{EVERYONE, Selection, lists_of};
 
 /// A local space gets a forest with this many public anchors, and loses it with fewer than half as many.
-pub(super) const FOREST_POINTS: usize = 64;
+pub const FOREST_POINTS: usize = 64;
 
-pub(super) struct Positions {
-    pub(super) config: ForestConfig,
-    pub(super) forests: BTreeMap<ForestKey, Forest>,
+pub(crate) struct Positions {
+    pub(crate) config: ForestConfig,
+    pub(crate) forests: BTreeMap<ForestKey, Forest>,
     /// Of the forests. Lists always have projections.
-    pub(super) projections: Projections,
+    pub(crate) projections: Projections,
     /// Has the one list [`EVERYONE`].
-    pub(super) sparse: Lists,
-    pub(super) lists: Lists,
+    pub(crate) sparse: Lists,
+    pub(crate) lists: Lists,
 }
 
 /// Where an anchor is, and who finds it.
 #[derive(Clone, Debug)]
-pub(super) struct Location {
-    pub(super) point: Point,
+pub(crate) struct Location {
+    pub(crate) point: Point,
     /// `None` for a public anchor without a map.
-    pub(super) listed: Option<Arc<ListedAnchor>>,
+    pub(crate) listed: Option<Arc<ListedAnchor>>,
 }
 
 /// Collects the anchors of a scan, so that each forest is built as one tree.
-pub(super) struct PositionsBuild {
+pub(crate) struct PositionsBuild {
     positions: Positions,
     public: BTreeMap<Frame, Vec<(AnchorId, Point)>>,
 }
 
 impl Location {
-    pub(super) fn of(anchor: &Anchor, is_projected: bool) -> Self {
+    pub(crate) fn of(anchor: &Anchor, is_projected: bool) -> Self {
         let (point, lists) = (Point::of(&anchor.pose, is_projected), lists_of(anchor));
         let listed = (!lists.is_empty()).then(|| {
             let projection = point.projection.unwrap_or_else(|| anchor.pose.projection());
@@ -60,19 +60,19 @@ impl Location {
         Self { point, listed: listed.map(Arc::new) }
     }
 
-    pub(super) fn is_public(&self) -> bool {
+    pub(crate) fn is_public(&self) -> bool {
         self.listed.as_ref().is_none_or(|listed| !listed.is_restricted)
     }
 }
 
 impl Positions {
-    pub(super) fn new(config: ForestConfig, projections: Projections) -> Self {
+    pub(crate) fn new(config: ForestConfig, projections: Projections) -> Self {
         let (sparse, lists) = (Lists::default(), Lists::default());
         Self { config, forests: BTreeMap::new(), projections, sparse, lists }
     }
 
     /// Adds, moves or removes an anchor. Adds a forest that may need a merge to `touched`.
-    pub(super) fn set(
+    pub(crate) fn set(
         &mut self,
         id: AnchorId,
         location: Option<Location>,
@@ -98,7 +98,7 @@ impl Positions {
     }
 
     /// The first selected ids of a range, ascending.
-    pub(super) fn ids(
+    pub(crate) fn ids(
         &self,
         range: KeyRange,
         selection: &Selection,
@@ -124,7 +124,7 @@ impl Positions {
         ids
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         let in_forests: usize = self.forests.values().map(Forest::len).sum();
         in_forests + self.sparse.len() + self.lists.restricted()
     }
@@ -134,10 +134,8 @@ impl Positions {
         let is_projected = matches!(self.projections, Projections::Built);
         let forest = self.forests.entry(key);
         let forest = forest.or_insert_with(|| Forest::new(self.config, is_projected));
-        if let Err(error) = forest.upsert(id, point) {
-            // Positions are checked before they are stored: only a bug gets here.
-            tracing::error!(%error, "a stored position cannot be indexed");
-        }
+        let indexed = forest.upsert(id, point);
+        debug_assert!(indexed.is_ok(), "positions are checked before they are stored");
     }
 
     fn put_in_sparse(&mut self, id: AnchorId, position: Ecef) {
@@ -179,12 +177,12 @@ impl Positions {
 }
 
 impl PositionsBuild {
-    pub(super) fn new(config: ForestConfig, is_projected: bool) -> Self {
+    pub(crate) fn new(config: ForestConfig, is_projected: bool) -> Self {
         let projections = if is_projected { Projections::Built } else { Projections::Unused };
         Self { positions: Positions::new(config, projections), public: BTreeMap::new() }
     }
 
-    pub(super) fn add(&mut self, frame: Frame, anchor: &Anchor) {
+    pub(crate) fn add(&mut self, frame: Frame, anchor: &Anchor) {
         let location = Location::of(anchor, self.positions.projections.is_used());
         if location.is_public() {
             // Each anchor may have a space of its own.
@@ -196,7 +194,7 @@ impl PositionsBuild {
         }
     }
 
-    pub(super) fn finish(self) -> Result<Positions, PositionError> {
+    pub(crate) fn finish(self) -> Result<Positions, PositionError> {
         let Self { mut positions, public } = self;
         for (frame, points) in public {
             if frame.space == Space::Earth || FOREST_POINTS <= points.len() {

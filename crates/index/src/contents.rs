@@ -10,38 +10,40 @@ use std::ops::Bound;
 use anchorhold_localization::{ForestConfig, MergeJob, MergedTree};
 use anchorhold_model::apply::OPERATION_KEEP_MS;
 use anchorhold_model::{Anchor, AnchorId, Changes, Key, OperationId, RequestId, Timestamp};
-use anchorhold_proto::query::Summary;
-use anchorhold_storage::StateError;
 
-use super::forest::{ForestKey, Snapshot};
-use super::map_sizes::{self, MapSizes};
-use super::positions::{Location, Positions, PositionsBuild};
-use super::projections::{ProjectionBuild, Projections, Scanned};
-use super::radio::{self, RadioIndex, RadioTags};
-use super::readers::Selection;
-use super::summaries::Summaries;
-use super::view::Change;
-pub use super::view::{Filter, Inheritance, Inherited, View};
-use super::{Frame, Source};
+pub use crate::forest::ForestKey;
+use crate::forest::Snapshot;
+pub use crate::map_sizes::ROW_MAP_BYTES_MAX;
+use crate::map_sizes::{self, MapSizes};
+use crate::positions::{Location, Positions, PositionsBuild};
+use crate::projections::Projections;
+pub use crate::projections::{ProjectionBuild, Scanned};
+use crate::radio::{self, RadioIndex, RadioTags};
+use crate::readers::Selection;
+use crate::summaries::Summaries;
+use crate::summary::Summary;
+use crate::view::Change;
+pub use crate::view::{Filter, Inheritance, Inherited, View};
+use crate::{Frame, RowsError, ScanRecords};
 
 /// Positions, radio tags, expiries and dedup entries of one shard.
 pub struct Contents {
     /// Empty until the index is built.
-    pub(super) positions: Positions,
+    pub(crate) positions: Positions,
     /// Of the anchors that have a position.
-    pub(super) summaries: Summaries,
+    pub(crate) summaries: Summaries,
     expiries: Expiries,
     /// Of all stored rows, expired ones included. Empty until the index is built.
-    pub(super) radio: RadioIndex,
+    pub(crate) radio: RadioIndex,
     /// Of all stored rows too. Empty until the index is built.
-    pub(super) maps: MapSizes,
+    maps: MapSizes,
     operations: VecDeque<KeptOperation>,
     /// Dedup entries erased while the records are scanned: the scan may have met them before.
     erased: BTreeSet<(AnchorId, OperationId)>,
     /// Changes met while the records are scanned; `None` once built.
     pending: Option<BTreeMap<AnchorId, Option<Place>>>,
     /// What is searched beside `pending` until this index is built; of the shard before its split.
-    pub(super) inherited: Inheritance,
+    inherited: Inheritance,
 }
 
 /// A merge of one forest's trees, to run off the lock.
@@ -175,10 +177,11 @@ impl Contents {
         touched.into_iter().filter_map(|key| self.next_merge(key)).collect()
     }
 
-    /// Puts the scanned records in and the changes met meanwhile on top.
-    pub fn finish_build(&mut self, loaded: Loaded, shard_time: Timestamp) {
+    /// Puts the scanned records in and the changes met meanwhile on top. Returns what was searched until
+    /// now, to be freed off the lock.
+    pub fn finish_build(&mut self, loaded: Loaded, shard_time: Timestamp) -> Inheritance {
         // Built twice: the changes since the first time are not in what the second one saw.
-        let Some(pending) = self.pending.take() else { return };
+        let Some(pending) = self.pending.take() else { return Inheritance::default() };
         self.positions = loaded.positions;
         self.summaries = loaded.summaries;
         self.expiries = loaded.expiries;
@@ -197,16 +200,16 @@ impl Contents {
             self.set(id, place, shard_time, &mut touched);
         }
         self.hide_expired(shard_time, &mut touched);
-        self.inherited = Inheritance::default();
+        std::mem::take(&mut self.inherited)
     }
 
     /// Whether a horizontal search has asked for projections.
-    pub(super) fn uses_projections(&self) -> bool {
+    pub fn uses_projections(&self) -> bool {
         self.positions.projections.is_used()
     }
 
     /// Whether all that can be searched now has projections.
-    pub(super) fn has_projections(&self) -> bool {
+    pub fn has_projections(&self) -> bool {
         if self.is_building() {
             return self.inherited.first_forests().all(Snapshot::has_projections);
         }
@@ -214,7 +217,7 @@ impl Contents {
     }
 
     /// Asks for projections. Returns their build, unless it has begun before or is part of the index's own.
-    pub(super) fn request_projections(&mut self) -> Option<ProjectionBuild> {
+    pub fn request_projections(&mut self) -> Option<ProjectionBuild> {
         if self.is_building() {
             self.positions.projections = Projections::Wanted;
         }
@@ -222,12 +225,35 @@ impl Contents {
     }
 
     /// Ends a build of projections; false if it has failed.
-    pub(super) fn finish_projections(&mut self, scanned: Option<Scanned>) -> bool {
+    pub fn finish_projections(&mut self, scanned: Option<Scanned>) -> bool {
         self.positions.projections.finish(
             self.positions.config,
             scanned,
             &mut self.positions.forests,
         )
+    }
+
+    /// Counts a search. If the frame's forest is searched but not written, and `take_permit` gives a
+    /// permit, returns the merge of all its trees.
+    pub fn note_search<P>(
+        &mut self,
+        frame: Frame,
+        take_permit: impl FnOnce() -> Option<P>,
+    ) -> Option<(FrameMerge, P)> {
+        let key = ForestKey::new(frame);
+        let forest = self.positions.forests.get_mut(&key)?;
+        let permit = forest.note_search().then(take_permit)??;
+        Some((FrameMerge { forest: key, job: forest.compact()? }, permit))
+    }
+
+    /// How many k-d trees of positions each forest has.
+    pub fn trees(&self) -> Vec<usize> {
+        self.positions.forests.values().map(|it| it.snapshot().positions.stats().trees).collect()
+    }
+
+    /// The bytes of the feature maps that are stored in files; 0 until the index is built.
+    pub fn map_bytes(&self) -> u64 {
+        self.maps.total_bytes()
     }
 
     /// Puts a merged tree in. Returns the next merge of that forest.
@@ -237,7 +263,7 @@ impl Contents {
     }
 
     /// The selected anchors of a frame, as they are now.
-    pub(super) fn view(&self, frame: Frame, selection: Selection) -> View {
+    pub(crate) fn view(&self, frame: Frame, selection: Selection) -> View {
         if self.is_building() {
             return self.inherited.view(frame, selection, self.pending_changes());
         }
@@ -274,12 +300,12 @@ impl Contents {
     }
 
     /// How many stored anchors have expired by a shard time that was absorbed; 0 until the index is built.
-    pub(super) fn expired(&self, shard_time: Timestamp) -> usize {
+    pub(crate) fn expired(&self, shard_time: Timestamp) -> usize {
         self.expiries.hidden - self.expiries.between(shard_time, self.expiries.hidden_up_to)
     }
 
     /// The expiries after a time and key, in that order.
-    pub(super) fn expiries_after(
+    pub fn expiries_after(
         &self,
         after: (Timestamp, Key),
     ) -> impl Iterator<Item = (Timestamp, Key)> {
@@ -376,25 +402,20 @@ impl Contents {
 }
 
 impl Loaded {
-    /// Scans all records of a shard.
+    /// Scans all records of a shard, with or without projections.
     ///
     /// # Errors
     /// If they cannot be read.
-    pub fn scan(source: &dyn Source, config: ForestConfig) -> Result<Self, StateError> {
-        Self::scan_with(source, config, true)
-    }
-
-    /// As [`Self::scan`], with or without projections.
-    pub(super) fn scan_with(
-        source: &dyn Source,
+    pub fn scan(
+        scan: &ScanRecords<'_>,
         config: ForestConfig,
         is_projected: bool,
-    ) -> Result<Self, StateError> {
+    ) -> Result<Self, RowsError> {
         let mut positions = PositionsBuild::new(config, is_projected);
         let (mut expiries, mut maps) = (Expiries::default(), MapSizes::default());
         let (mut radio, mut operations) = (RadioIndex::default(), Vec::new());
         let mut summaries = Summaries::default();
-        source.scan(
+        scan(
             &mut |anchor| {
                 if let Some(frame) = Frame::of(anchor.id) {
                     positions.add(frame, &anchor);
@@ -406,9 +427,7 @@ impl Loaded {
             },
             &mut |id, operation, time| operations.push(KeptOperation::new(id, operation, time)),
         )?;
-        let positions = positions
-            .finish()
-            .map_err(|error| StateError::Damaged { reason: error.to_string() })?;
+        let positions = positions.finish().map_err(RowsError::new)?;
         Ok(Self { positions, summaries, expiries, radio, maps, operations })
     }
 }

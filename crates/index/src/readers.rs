@@ -14,23 +14,23 @@ use anchorhold_model::Anchor;
 use anchorhold_model::audience::GROUP_PREFIX;
 use anchorhold_proto::convert::FilterSpec;
 
-use super::lists::ListedAnchor;
-use super::radio::{hash, hash_creator};
+use crate::lists::ListedAnchor;
+use crate::radio::{hash, hash_creator};
 
-pub(super) const EVERYONE: u64 = 0;
+pub(crate) const EVERYONE: u64 = 0;
 const API_KEYS: u64 = 1;
 
 /// The part of an index that one read searches.
-pub(super) struct Selection {
+pub(crate) struct Selection {
     /// Whether it includes all anchors without an audience.
-    pub(super) has_public: bool,
+    pub(crate) has_public: bool,
     /// Ascending.
-    pub(super) lists: Vec<u64>,
+    pub(crate) lists: Vec<u64>,
 }
 
 impl Selection {
     /// The anchors that a filter's viewer sees, and that have a map of any format if it asks for one.
-    pub(super) fn of(filter: &FilterSpec) -> Self {
+    pub(crate) fn of(filter: &FilterSpec) -> Self {
         let readers = filter.viewer.as_ref().map_or_else(
             || vec![API_KEYS],
             |viewer| {
@@ -46,14 +46,14 @@ impl Selection {
     }
 
     /// Whether it includes an anchor. `None` is an anchor that is in no list.
-    pub(super) fn includes(&self, anchor: Option<&ListedAnchor>) -> bool {
+    pub(crate) fn includes(&self, anchor: Option<&ListedAnchor>) -> bool {
         let is_selected = |list: &u64| self.lists.binary_search(list).is_ok();
         self.has_public && anchor.is_none_or(|anchor| !anchor.is_restricted)
             || anchor.is_some_and(|anchor| anchor.lists.iter().any(is_selected))
     }
 }
 
-pub(super) fn lists_of(anchor: &Anchor) -> Vec<u64> {
+pub(crate) fn lists_of(anchor: &Anchor) -> Vec<u64> {
     let mut lists = Vec::new();
     if !anchor.audience.is_empty() {
         let groups = anchor.audience.iter().filter(|entry| entry.starts_with(GROUP_PREFIX));

@@ -6,29 +6,43 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use anchorhold_consensus::Replica;
 use anchorhold_model::{Anchor, AnchorId, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
-use anchorhold_proto::query::{Candidate, Leaf, Prefilter, RankQueue, Summary};
 
-use super::read::failed;
-use crate::deadline::Deadline;
-use crate::index::summaries::{BATCH_SUMMARIES, SummaryView};
-use crate::protocol::ShardError;
+use super::{Context, Listing, NoAnswer, TimeLimit};
+use crate::groups::Leaf;
+use crate::prefilter::{Candidate, Prefilter};
+use crate::rank_queue::RankQueue;
+use crate::summaries::{BATCH_SUMMARIES, SummaryView};
+use crate::summary::Summary;
+use crate::{ReplicaIndex, Rows};
 
 pub(super) struct CandidateScan<'a> {
-    pub(super) replica: &'a Replica,
+    pub(super) rows: &'a dyn Rows,
     pub(super) summaries: Option<&'a SummaryView>,
     pub(super) filter: &'a FilterSpec,
     pub(super) prefilter: &'a Prefilter,
     /// The keys that are left, ascending.
     pub(super) ranges: VecDeque<KeyRange>,
-    pub(super) deadline: &'a Deadline,
+    pub(super) deadline: &'a dyn TimeLimit,
+}
+
+/// Lets `look` walk the candidates of a listing.
+pub(super) fn of_listing<T>(
+    Context { rows, owned, deadline }: Context<'_>,
+    index: Option<&ReplicaIndex>,
+    query: &Listing<'_>,
+    look: impl FnOnce(CandidateScan<'_>) -> T,
+) -> T {
+    let (filter, prefilter) = (query.filter, &Prefilter::new(query.filter, query.region));
+    let summaries = index.and_then(|index| index.summaries(filter));
+    let ranges = query.ranges.iter().map(|it| it.intersect(&owned)).collect();
+    look(CandidateScan { rows, summaries: summaries.as_ref(), filter, prefilter, ranges, deadline })
 }
 
 impl<'a> CandidateScan<'a> {
     /// The next candidates, which may be none; `None` at the end.
-    pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Candidate>>, ShardError> {
+    pub(super) fn next_batch(&mut self) -> Result<Option<Vec<Candidate>>, NoAnswer> {
         self.next_batch_with(None)
     }
 
@@ -36,7 +50,7 @@ impl<'a> CandidateScan<'a> {
     pub(super) fn next_batch_with(
         &mut self,
         leaves: Option<&mut Vec<Leaf<'a>>>,
-    ) -> Result<Option<Vec<Candidate>>, ShardError> {
+    ) -> Result<Option<Vec<Candidate>>, NoAnswer> {
         let Some(whole) = self.ranges.pop_front() else { return Ok(None) };
         let mut tested = whole;
         let batch = match self.summaries {
@@ -51,30 +65,30 @@ impl<'a> CandidateScan<'a> {
 
     /// The anchor at which the next batch begins, if the viewer sees it. Only there may a scan stop
     /// early, because a page token tells where it has stopped.
-    pub(super) fn stopping_point(&self) -> Result<Option<Arc<Anchor>>, ShardError> {
+    pub(super) fn stopping_point(&self) -> Result<Option<Arc<Anchor>>, NoAnswer> {
         let id = self.ranges.front().and_then(|range| AnchorId::from_key(range.start).ok());
         let Some(id) = id else { return Ok(None) };
-        Ok(self.replica.anchor(id).map_err(failed)?.filter(|anchor| self.filter.sees(anchor)))
+        Ok(self.rows.anchor(id)?.filter(|anchor| self.filter.sees(anchor)))
     }
 
     /// Lets `add` put all candidates into a queue.
     pub(super) fn rank(
         mut self,
         add: &dyn Fn(&mut RankQueue, &[Candidate]),
-    ) -> Result<RankQueue, ShardError> {
+    ) -> Result<RankQueue, NoAnswer> {
         let mut queue = RankQueue::default();
         while let Some(batch) = self.next_batch()? {
             if self.deadline.has_passed() {
-                return Err(ShardError::TimeUp);
+                return Err(NoAnswer::OutOfTime);
             }
             add(&mut queue, &batch);
         }
         Ok(queue)
     }
 
-    fn batch_of_rows(&self, range: &mut KeyRange) -> Result<Vec<Candidate>, ShardError> {
+    fn batch_of_rows(&self, range: &mut KeyRange) -> Result<Vec<Candidate>, NoAnswer> {
         let (mut found, mut tested, mut is_late) = (Vec::new(), 0, false);
-        let scanned = self.replica.scan_anchors(*range, &mut |anchor| {
+        self.rows.scan_anchors(*range, &mut |anchor| {
             if !self.filter.sees(&anchor) {
                 is_late = self.deadline.has_passed();
                 return if is_late { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
@@ -91,8 +105,7 @@ impl<'a> CandidateScan<'a> {
                 None => self.prefilter.select(&[summary], range, &mut found),
             }
             ControlFlow::Continue(())
-        });
-        scanned.map_err(failed)?;
-        if is_late { Err(ShardError::TimeUp) } else { Ok(found) }
+        })?;
+        if is_late { Err(NoAnswer::OutOfTime) } else { Ok(found) }
     }
 }

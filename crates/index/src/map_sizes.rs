@@ -2,28 +2,30 @@
 
 use std::collections::BTreeMap;
 
-use anchorhold_consensus::INLINE_BYTES_MAX;
 use anchorhold_model::{Anchor, AnchorId};
 
+/// A map of up to so many bytes stays in its row, and has no file.
+pub const ROW_MAP_BYTES_MAX: usize = 16 << 10;
+
 #[derive(Default)]
-pub(super) struct MapSizes {
+pub(crate) struct MapSizes {
     /// Only anchors that have a map.
     of: BTreeMap<AnchorId, u32>,
     total_bytes: u64,
 }
 
 /// A map that stays in its row counts as any other row.
-pub(super) fn bytes_of(anchor: &Anchor) -> Option<u32> {
+pub(crate) fn bytes_of(anchor: &Anchor) -> Option<u32> {
     anchor
         .feature_map
         .as_ref()
         .map(|map| map.bytes)
-        .filter(|bytes| INLINE_BYTES_MAX < *bytes as usize)
+        .filter(|bytes| ROW_MAP_BYTES_MAX < *bytes as usize)
 }
 
 impl MapSizes {
     /// Replaces the size of an anchor's map. Without a map the anchor is forgotten.
-    pub(super) fn set(&mut self, id: AnchorId, bytes: Option<u32>) {
+    pub(crate) fn set(&mut self, id: AnchorId, bytes: Option<u32>) {
         let before = match bytes {
             Some(bytes) => self.of.insert(id, bytes),
             None => self.of.remove(&id),
@@ -32,7 +34,7 @@ impl MapSizes {
         self.total_bytes -= before.map_or(0, u64::from);
     }
 
-    pub(super) fn total_bytes(&self) -> u64 {
+    pub(crate) fn total_bytes(&self) -> u64 {
         self.total_bytes
     }
 }

@@ -6,29 +6,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use anchorhold_model::{Anchor, AnchorId};
+use anchorhold_proto::limits::COUNT_GROUPS_MAX;
+use anchorhold_proto::query::Grouping;
+use anchorhold_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::parser::unquote;
-use super::prefilter::Candidate;
-use super::summary::{FixedPosition, Summary, from_fixed};
-use crate::limits::{COUNT_GROUPS_MAX, PROPERTY_KEY_BYTES_MAX, TILE_ZOOM_MAX};
-use crate::{FieldError, v1};
+use crate::prefilter::Candidate;
+use crate::summary::{FixedPosition, Summary, from_fixed};
 
 /// Bytes of the texts of one page's keys, at most. With them a page fits a stock client.
 const KEY_BYTES_MAX: usize = 1 << 20;
-
-/// What a count groups by.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Grouping {
-    /// Nothing.
-    Total,
-    /// The tiles of this zoom.
-    Tile(u32),
-    /// The creator.
-    Creator,
-    /// The value of the property with this key.
-    Property(String),
-}
 
 /// The groups of a range of ids, as many as fit into a page.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -54,16 +41,16 @@ struct Sums {
 
 /// Some neighbors in the order of ids, which are all certain to count.
 #[derive(Clone, Copy, Debug)]
-pub struct Leaf<'a> {
+pub(crate) struct Leaf<'a> {
     /// At least one.
-    pub summaries: &'a [Summary],
+    pub(crate) summaries: &'a [Summary],
     /// Kept for later counts, until the summaries change.
-    pub totals: &'a OnceLock<LeafTotals>,
+    pub(crate) totals: &'a OnceLock<LeafTotals>,
 }
 
 /// What a count needs of a [`Leaf`].
 #[derive(Clone, Copy, Debug)]
-pub struct LeafTotals {
+pub(crate) struct LeafTotals {
     x: u64,
     y: u64,
     /// The highest zoom at which the leaf lies in one tile.
@@ -82,54 +69,10 @@ impl LeafTotals {
     }
 }
 
-impl Grouping {
-    pub(crate) fn from_wire(group_by: &str, tile_zoom: Option<u32>) -> Result<Self, FieldError> {
-        let unquoted = Self::quoted_key(group_by);
-        let key = unquoted.as_deref().or(group_by.strip_prefix("properties."));
-        let key = key.filter(|key| (1..=PROPERTY_KEY_BYTES_MAX).contains(&key.len()));
-        match (group_by, tile_zoom) {
-            ("", None) => Ok(Self::Total),
-            ("", Some(zoom @ 0..=TILE_ZOOM_MAX)) => Ok(Self::Tile(zoom)),
-            ("", Some(_)) => Err(FieldError::invalid(
-                "tile_zoom",
-                format_args!("must be at most {TILE_ZOOM_MAX}"),
-            )),
-            (_, Some(_)) => Err(FieldError::invalid("tile_zoom", "must be unset with `group_by`")),
-            ("creator", None) => Ok(Self::Creator),
-            (_, None) => key.map(|key| Self::Property(key.to_owned())).ok_or_else(|| {
-                FieldError::invalid("group_by", "must be `creator` or `properties.KEY`")
-            }),
-        }
-    }
-
-    /// The key of a `group_by` that has it in quotes. Release 0.7.0 takes the quotes as a part of the key.
-    pub fn quoted_key(group_by: &str) -> Option<String> {
-        unquote(group_by.strip_prefix("properties.")?).filter(|key| !key.is_empty())
-    }
-
-    /// Whether only a row tells an anchor's group.
-    pub fn needs_rows(&self) -> bool {
-        matches!(self, Self::Creator | Self::Property(_))
-    }
-
-    fn key(&self, position: FixedPosition, row: Option<&Anchor>) -> GroupKey {
-        let text = match self {
-            Self::Total => return GroupKey::Total,
-            &Self::Tile(zoom) => {
-                let tile = |fixed: u32| fixed.checked_shr(32_u32.saturating_sub(zoom)).unwrap_or(0);
-                return GroupKey::Tile { zoom, x: tile(position.x), y: tile(position.mercator_y) };
-            }
-            Self::Creator => row.map(|row| &row.creator),
-            Self::Property(key) => row.and_then(|row| row.properties.get(key)),
-        };
-        GroupKey::Text(text.cloned().unwrap_or_default())
-    }
-}
-
 impl GroupCounts {
     /// Counts at once each leaf that lies in one group. The anchors of the others join the rest of their
     /// batch, the `candidates` for [`Self::add`]. So do all if the page may end within the batch.
-    pub fn add_leaves(
+    pub(crate) fn add_leaves(
         &mut self,
         grouping: &Grouping,
         leaves: &[Leaf<'_>],
@@ -149,7 +92,10 @@ impl GroupCounts {
                 && zoom.is_some_and(|zoom| zoom <= zoom_max)
             {
                 let sums = Sums { count: summaries.len() as u64, x: x.into(), y: y.into() };
-                self.groups.entry(grouping.key(last.position, None)).or_default().add(sums);
+                self.groups
+                    .entry(GroupKey::of(grouping, last.position, None))
+                    .or_default()
+                    .add(sums);
                 self.last = Some(last.id);
             } else {
                 let certain = |&summary| Candidate { summary, is_certain: true };
@@ -163,7 +109,7 @@ impl GroupCounts {
 
     /// Counts candidates in the order of their ids. `rows` has an item for each uncertain one: its row
     /// if that passes. Returns the first anchor for whose group there is no room, and stops before it.
-    pub fn add(
+    pub(crate) fn add(
         &mut self,
         grouping: &Grouping,
         candidates: &[Candidate],
@@ -173,7 +119,7 @@ impl GroupCounts {
         let counted = candidates.iter().filter_map(|Candidate { summary, is_certain }| {
             let row = if *is_certain { None } else { Some(rows.next()?.as_deref()?) };
             let position = row.map_or(summary.position, |row| FixedPosition::of(&row.pose));
-            Some((grouping.key(position, row), summary.id, position))
+            Some((GroupKey::of(grouping, position, row), summary.id, position))
         });
         // Neighbors mostly share their group, which is then looked up once.
         let mut current: Option<(GroupKey, &mut Sums)> = None;
@@ -240,6 +186,19 @@ impl GroupCounts {
 }
 
 impl GroupKey {
+    fn of(grouping: &Grouping, position: FixedPosition, row: Option<&Anchor>) -> Self {
+        let text = match grouping {
+            Grouping::Total => return Self::Total,
+            &Grouping::Tile(zoom) => {
+                let tile = |fixed: u32| fixed.checked_shr(32_u32.saturating_sub(zoom)).unwrap_or(0);
+                return Self::Tile { zoom, x: tile(position.x), y: tile(position.mercator_y) };
+            }
+            Grouping::Creator => row.map(|row| &row.creator),
+            Grouping::Property(key) => row.and_then(|row| row.properties.get(key)),
+        };
+        Self::Text(text.cloned().unwrap_or_default())
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Self::Text(text) => text.len(),
@@ -262,11 +221,9 @@ impl Sums {
 #[cfg(test)]
 mod tests {
     use anchorhold_model::{AccountNumber, RequestId};
-    use prost::Message as _;
+    use anchorhold_proto::convert::pose_from_wire;
 
     use super::*;
-    use crate::QueryHash;
-    use crate::convert::{count_from_wire, pose_from_wire};
 
     /// Ascending, with so many in each tile of zoom 20.
     fn summaries(count: u32, per_tile: u32) -> Vec<Summary> {
@@ -300,38 +257,6 @@ mod tests {
             counts.add(grouping, &rest, &[])
         });
         (next, counts.last(), counts.into_wire())
-    }
-
-    #[test]
-    fn a_key_to_group_by_may_be_in_quotes() {
-        let long = "k".repeat(PROPERTY_KEY_BYTES_MAX);
-        let grouping = |written| Grouping::from_wire(&format!("properties.{written}"), None);
-        let quoted = [
-            ("\"Asset Type\"", "Asset Type"),
-            ("'addr:city'", "addr:city"),
-            (r#""caf\u00e9 \"a\"""#, "café \"a\""),
-            ("'\"a\"'", "\"a\""),
-            (&format!("'{long}'"), &long),
-        ];
-        let plain = ["Asset Type", "a.b", "5\"", "'s", "'a' or 'b'", "'a' ", " 'a'", "''", r"'\d'"];
-        for (written, key) in quoted.into_iter().chain(plain.map(|key| (key, key))) {
-            assert_eq!(grouping(written.to_owned()), Ok(Grouping::Property(key.to_owned())));
-        }
-        assert!(grouping(format!("'{long}k'")).is_err() && grouping(String::new()).is_err());
-    }
-
-    #[test]
-    fn a_count_by_a_quoted_key_has_the_page_tokens_of_the_plain_key() {
-        let request = |group_by: &str| v1::CountAnchorsRequest {
-            group_by: group_by.to_owned(),
-            ..Default::default()
-        };
-        let hash = |group_by| count_from_wire(1, request(group_by)).unwrap().0.query;
-        let in_0_7 =
-            |group_by| QueryHash::of("CountAnchors", 1, &request(group_by).encode_to_vec());
-        assert_eq!(hash("properties.a b"), in_0_7("properties.a b"));
-        assert_eq!(hash("properties.'a b'"), in_0_7("properties.a b"));
-        assert_ne!(hash("properties.'a b'"), in_0_7("properties.'a b'"));
     }
 
     #[test]

@@ -4,16 +4,13 @@
 //! and the cells of a local space say next to nothing. The index knows the positions themselves. It
 //! only says which records are looked at; each is judged by what it holds, as in a scan.
 
-use std::sync::Arc;
-
-use anchorhold_consensus::Replica;
 use anchorhold_geometry::{Ecef, GeoPoint};
 use anchorhold_model::AnchorId;
 use anchorhold_proto::convert::{HorizontalSpec, RegionSpec};
 
-use super::read::{LIST_BYTES_MAX, Listed, Sight, failed, may_stop_at, size};
-use crate::index::{Frame, Indexes, ShardIndex};
-use crate::protocol::{ListQuery, ShardError};
+use super::list::{Listed, may_stop_at};
+use super::{LIST_BYTES_MAX, Listing, NoAnswer, Sight, size};
+use crate::{Frame, ReplicaIndex, Rows};
 
 /// Anchors in a region that the index serves, at most. With more of them nearly every record of the
 /// covering belongs to the answer, and a scan can go on where the last page ended.
@@ -30,18 +27,20 @@ const CURVATURE_RATIO: f64 = 1.02;
 
 /// A page of a region's anchors; `None` if a scan is to make it.
 pub(super) fn pick(
-    replica: &Replica,
-    indexes: &Indexes,
-    index: &Arc<ShardIndex>,
-    query: &ListQuery,
+    rows: &dyn Rows,
+    request_projections: &dyn Fn(),
+    index: &ReplicaIndex,
+    query: &Listing<'_>,
     sight: &mut Sight,
-) -> Result<Option<Listed>, ShardError> {
+) -> Result<Option<Listed>, NoAnswer> {
     let Some(region) = query.region else { return Ok(None) };
-    let Some(mut ids) = candidates(indexes, index, query, &region)? else { return Ok(None) };
+    let Some(mut ids) = candidates(request_projections, index, query, &region)? else {
+        return Ok(None);
+    };
     ids.sort_unstable();
     let (mut anchors, mut bytes) = (Vec::new(), 0);
     for id in ids {
-        let anchor = replica.anchor(id).map_err(failed)?;
+        let anchor = rows.anchor(id)?;
         let Some(anchor) = anchor.filter(|anchor| query.filter.sees(anchor)) else { continue };
         let is_meant = region.holds(&anchor) && query.filter.passes(&anchor);
         let is_full = query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes;
@@ -59,11 +58,11 @@ pub(super) fn pick(
 /// Ids of the asked ranges whose positions lie in the sphere or cylinder around a region; `None` if
 /// there is none, too much is in it, or the index cannot be searched horizontally yet.
 fn candidates(
-    indexes: &Indexes,
-    index: &Arc<ShardIndex>,
-    query: &ListQuery,
+    request_projections: &dyn Fn(),
+    index: &ReplicaIndex,
+    query: &Listing<'_>,
     region: &RegionSpec,
-) -> Result<Option<Vec<AnchorId>>, ShardError> {
+) -> Result<Option<Vec<AnchorId>>, NoAnswer> {
     let (center, radius_m, horizontal) = match (bounding_cylinder(region), region.bounding_sphere())
     {
         (Some((center, extent)), _) => (center, extent.reach_m(), Some(extent)),
@@ -72,26 +71,24 @@ fn candidates(
     };
     let Some(first) = query.ranges.first() else { return Ok(Some(Vec::new())) };
     let frame = Frame { account: first.start.account(), space: region.space() };
-    let view = index.view_for(frame, &query.filter);
+    let view = index.view_for(frame, query.filter);
     if horizontal.is_some() && !view.has_projections() {
-        indexes.request_projections(index);
+        request_projections();
         return Ok(None);
     }
     let mut looks = 0;
-    let found = view
-        .search(
-            center,
-            horizontal.as_ref(),
-            CANDIDATES_MAX + 1,
-            radius_m + ROUNDING_M,
-            &mut |id, may_be_in_band| {
-                let is_asked = query.ranges.iter().any(|range| range.contains_id(id));
-                looks += usize::from(is_asked);
-                // Taking all from here on soon ends the search; rows are judged by what they hold.
-                is_asked && (LOOKS_MAX < looks || may_be_in_band())
-            },
-        )
-        .map_err(|error| ShardError::Misunderstood { reason: error.to_string() })?;
+    let found = view.search(
+        center,
+        horizontal.as_ref(),
+        CANDIDATES_MAX + 1,
+        radius_m + ROUNDING_M,
+        &mut |id, may_be_in_band| {
+            let is_asked = query.ranges.iter().any(|range| range.contains_id(id));
+            looks += usize::from(is_asked);
+            // Taking all from here on soon ends the search; rows are judged by what they hold.
+            is_asked && (LOOKS_MAX < looks || may_be_in_band())
+        },
+    )?;
     if CANDIDATES_MAX < found.len() {
         return Ok(None);
     }

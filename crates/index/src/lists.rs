@@ -14,11 +14,11 @@ use std::sync::Arc;
 use anchorhold_geometry::Ecef;
 use anchorhold_model::{AnchorId, KeyRange};
 
-pub(super) use self::nearest::{ListSearch, SpatialPostings};
-use super::sorted_set::SortedSet;
+pub(crate) use self::nearest::{ListSearch, SpatialPostings};
+use crate::sorted_set::SortedSet;
 
 #[derive(Default)]
-pub(super) struct Lists {
+pub(crate) struct Lists {
     anchors: BTreeMap<AnchorId, Arc<ListedAnchor>>,
     by_id: IdPostings,
     by_position: SpatialPostings,
@@ -27,16 +27,16 @@ pub(super) struct Lists {
 
 /// All lists in the order of ids.
 #[derive(Clone, Default)]
-pub(super) struct IdPostings(SortedSet<Posting<false>>);
+pub(crate) struct IdPostings(SortedSet<Posting<false>>);
 
 /// What all postings of one anchor share.
 #[derive(Debug, PartialEq)]
-pub(super) struct ListedAnchor {
-    pub(super) id: AnchorId,
-    pub(super) position: Ecef,
-    pub(super) projection: Ecef,
-    pub(super) lists: Box<[u64]>,
-    pub(super) is_restricted: bool,
+pub(crate) struct ListedAnchor {
+    pub(crate) id: AnchorId,
+    pub(crate) position: Ecef,
+    pub(crate) projection: Ecef,
+    pub(crate) lists: Box<[u64]>,
+    pub(crate) is_restricted: bool,
     morton_code: u128,
 }
 
@@ -48,7 +48,7 @@ struct Posting<const IS_SPATIAL: bool> {
 }
 
 impl ListedAnchor {
-    pub(super) fn new(
+    pub(crate) fn new(
         id: AnchorId,
         position: Ecef,
         projection: Ecef,
@@ -62,7 +62,7 @@ impl ListedAnchor {
 
 impl Lists {
     /// Puts an anchor into its lists, and takes it out of all others.
-    pub(super) fn insert(&mut self, anchor: Arc<ListedAnchor>) {
+    pub(crate) fn insert(&mut self, anchor: Arc<ListedAnchor>) {
         if self.get(anchor.id) == Some(&*anchor) {
             return;
         }
@@ -75,7 +75,7 @@ impl Lists {
         self.anchors.insert(anchor.id, anchor);
     }
 
-    pub(super) fn remove(&mut self, id: AnchorId) -> Option<Arc<ListedAnchor>> {
+    pub(crate) fn remove(&mut self, id: AnchorId) -> Option<Arc<ListedAnchor>> {
         let anchor = self.anchors.remove(&id)?;
         for &list in &anchor.lists {
             self.by_id.0.remove(&Posting { list, anchor: Arc::clone(&anchor) });
@@ -85,38 +85,38 @@ impl Lists {
         Some(anchor)
     }
 
-    pub(super) fn get(&self, id: AnchorId) -> Option<&ListedAnchor> {
+    pub(crate) fn get(&self, id: AnchorId) -> Option<&ListedAnchor> {
         self.anchors.get(&id).map(Arc::as_ref)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.anchors.len()
     }
 
     /// How many of the anchors have an audience.
-    pub(super) fn restricted(&self) -> usize {
+    pub(crate) fn restricted(&self) -> usize {
         self.restricted
     }
 
     /// The first ids of a list within a range, ascending.
-    pub(super) fn ids(&self, list: u64, range: KeyRange, count_max: usize) -> Vec<AnchorId> {
+    pub(crate) fn ids(&self, list: u64, range: KeyRange, count_max: usize) -> Vec<AnchorId> {
         self.by_id.ids(list, range, count_max)
     }
 
     /// The lists in the order of ids as they are now. It copies one pointer.
-    pub(super) fn snapshot_by_id(&self) -> IdPostings {
+    pub(crate) fn snapshot_by_id(&self) -> IdPostings {
         self.by_id.clone()
     }
 
     /// The lists as they are now, to search without a lock. It copies one pointer.
-    pub(super) fn snapshot(&self) -> SpatialPostings {
+    pub(crate) fn snapshot(&self) -> SpatialPostings {
         self.by_position.clone()
     }
 }
 
 impl IdPostings {
     /// As [`Lists::ids`].
-    pub(super) fn ids(&self, list: u64, range: KeyRange, count_max: usize) -> Vec<AnchorId> {
+    pub(crate) fn ids(&self, list: u64, range: KeyRange, count_max: usize) -> Vec<AnchorId> {
         let mut ids = Vec::new();
         self.0.scan(&|it| (it.list, it.anchor.id.key()) < (list, range.start), &mut |it| {
             let id = it.anchor.id;

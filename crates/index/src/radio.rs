@@ -8,41 +8,41 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use anchorhold_model::{Anchor, Key, KeyRange};
 
-use super::sorted_set::SortedSet;
-use crate::protocol::radio::terms_of;
+use crate::radio_terms::terms_of;
+use crate::sorted_set::SortedSet;
 
 /// The hashes of one anchor's radio tags, link targets and, last, its creator. One with links has the hash
 /// of an empty creator too.
-pub(super) type RadioTags = Box<[u64]>;
+pub(crate) type RadioTags = Box<[u64]>;
 
 #[derive(Default)]
-pub(super) struct RadioIndex {
+pub(crate) struct RadioIndex {
     /// A tag's hash and an anchor's key, as bytes: aligned, it would take a third more.
     postings: SortedSet<(u64, [u8; 16])>,
     /// Only anchors that have radio tags or a creator.
     of: BTreeMap<Key, RadioTags>,
 }
 
-pub(super) fn hash<T: Hash + ?Sized>(value: &T) -> u64 {
+pub(crate) fn hash<T: Hash + ?Sized>(value: &T) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);
     hasher.finish()
 }
 
-pub(super) fn tags_of(anchor: &Anchor) -> RadioTags {
+pub(crate) fn tags_of(anchor: &Anchor) -> RadioTags {
     let terms = terms_of(anchor).into_iter().map(|term| hash(&term));
     let creator = Some(&anchor.creator).filter(|it| !it.is_empty() || !anchor.links.is_empty());
     terms.chain(creator.map(|creator| hash_creator(creator))).collect()
 }
 
 /// Under a prefix that no radio tag has.
-pub(super) fn hash_creator(creator: &str) -> u64 {
+pub(crate) fn hash_creator(creator: &str) -> u64 {
     hash(&format!("creator:{creator}"))
 }
 
 impl RadioIndex {
     /// Replaces an anchor's tags. Without any it is forgotten.
-    pub(super) fn set(&mut self, key: Key, tags: RadioTags) {
+    pub(crate) fn set(&mut self, key: Key, tags: RadioTags) {
         if self.of.get(&key) == Some(&tags) {
             return;
         }
@@ -57,12 +57,12 @@ impl RadioIndex {
     }
 
     /// The hash of the creator of an anchor that has links.
-    pub(super) fn creator_of(&self, key: Key) -> Option<u64> {
+    pub(crate) fn creator_of(&self, key: Key) -> Option<u64> {
         self.of.get(&key)?.last().copied()
     }
 
     /// The first keys of a range that have a tag, ascending.
-    pub(super) fn keys(&self, tag: u64, range: KeyRange, count_max: usize) -> Vec<Key> {
+    pub(crate) fn keys(&self, tag: u64, range: KeyRange, count_max: usize) -> Vec<Key> {
         let (start, mut keys) = ((tag, range.start.0.to_be_bytes()), Vec::new());
         self.postings.scan(&|posting| *posting < start, &mut |(found, key)| {
             let key = Key(u128::from_be_bytes(*key));

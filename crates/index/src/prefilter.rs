@@ -6,16 +6,15 @@
 
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{AnchorId, KeyRange};
+use anchorhold_proto::convert::{FilterSpec, RegionSpec};
+use anchorhold_proto::query::{Comparator, Condition, Decimal, TextField, TimeField, is_among};
 
-use super::decimal::Decimal;
-use super::expression::{Comparator, Condition, TextField, TimeField, is_among};
-use super::summary::{
+use crate::summary::{
     BloomFilter, FixedPosition, POSITION_ERROR_M, SMALL_NUMBERS, Summary, Term, TermSet, to_fixed,
 };
-use crate::convert::{FilterSpec, RegionSpec};
 
 /// The part of a query that summaries can answer.
-pub struct Prefilter {
+pub(crate) struct Prefilter {
     /// `None` if summaries know nothing of the filter's conditions.
     test: Option<Test>,
     /// The terms without which `test` fails. A scan tests them first, which takes no call.
@@ -28,11 +27,11 @@ pub struct Prefilter {
 
 /// An anchor that may pass.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate {
+pub(crate) struct Candidate {
     /// Its summary.
-    pub summary: Summary,
+    pub(crate) summary: Summary,
     /// Whether it is known to pass without its row.
-    pub is_certain: bool,
+    pub(crate) is_certain: bool,
 }
 
 enum Test {
@@ -54,7 +53,7 @@ enum Side {
 
 impl Prefilter {
     /// Prepares a query. With a region, only summaries of its space may be tested.
-    pub fn new(filter: &FilterSpec, region: Option<RegionSpec>) -> Self {
+    pub(crate) fn new(filter: &FilterSpec, region: Option<RegionSpec>) -> Self {
         let terms = (filter.properties.iter().map(|(key, value)| Term::Property(key, value)))
             .chain(filter.tags_all.iter().map(|tag| Term::Tag(tag)))
             .chain(filter.creator.as_deref().map(Term::Creator))
@@ -74,22 +73,27 @@ impl Prefilter {
     }
 
     /// Whether a summary can fail the filter.
-    pub fn is_selective(&self) -> bool {
+    pub(crate) fn is_selective(&self) -> bool {
         self.test.is_some()
     }
 
     /// Whether every anchor is certain to pass.
-    pub fn accepts_all(&self) -> bool {
+    pub(crate) fn accepts_all(&self) -> bool {
         !self.has_conditions && self.region.is_none()
     }
 
     /// False only if the anchor fails the filter.
-    pub fn may_pass(&self, summary: &Summary) -> bool {
+    pub(crate) fn may_pass(&self, summary: &Summary) -> bool {
         self.test.as_ref().is_none_or(|test| test.may_pass(summary))
     }
 
     /// Appends the candidates among the summaries that lie in a range.
-    pub fn select(&self, summaries: &[Summary], range: &KeyRange, found: &mut Vec<Candidate>) {
+    pub(crate) fn select(
+        &self,
+        summaries: &[Summary],
+        range: &KeyRange,
+        found: &mut Vec<Candidate>,
+    ) {
         let with_terms = summaries.iter().filter(|it| it.terms.may_include(&self.required));
         for summary in with_terms.filter(|it| self.may_pass(it) && range.contains_id(it.id)) {
             let side = self.region.as_ref().map_or(Side::Inside, |it| self.side(it, summary));
@@ -134,12 +138,12 @@ impl Prefilter {
 
 impl Candidate {
     /// The ids of those that only their rows can decide.
-    pub fn uncertain_ids(candidates: &[Self]) -> Vec<AnchorId> {
+    pub(crate) fn uncertain_ids(candidates: &[Self]) -> Vec<AnchorId> {
         candidates.iter().filter(|it| !it.is_certain).map(|it| it.summary.id).collect()
     }
 
     /// Merges runs of candidates into the order of ids, and keeps those of a range.
-    pub fn merge_within(candidates: &mut Vec<Self>, range: &KeyRange) {
+    pub(crate) fn merge_within(candidates: &mut Vec<Self>, range: &KeyRange) {
         candidates.retain(|it| range.contains_id(it.summary.id));
         candidates.sort_by_key(|it| it.summary.id);
     }
@@ -263,10 +267,10 @@ impl Test {
 #[cfg(test)]
 mod tests {
     use anchorhold_model::{AccountNumber, Anchor, RequestId};
+    use anchorhold_proto::convert::AnchorDraft;
+    use anchorhold_proto::v1;
 
     use super::*;
-    use crate::convert::AnchorDraft;
-    use crate::v1;
 
     fn with_priority(value: &str) -> Anchor {
         let wire = v1::Anchor {

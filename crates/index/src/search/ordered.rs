@@ -1,0 +1,51 @@
+//! Lists the first anchors of one replica in an order by time: summaries rank them, and rows decide.
+
+use std::sync::Arc;
+
+use anchorhold_model::Anchor;
+use anchorhold_proto::query::{Order, SortKey};
+
+use super::candidates::{self, CandidateScan};
+use super::{Context, LIST_BYTES_MAX, Listing, NoAnswer, Sight, size};
+use crate::ReplicaIndex;
+
+/// The first anchors after a place. If there may be more, also the last place that was looked at. Without
+/// an index the rows are scanned.
+///
+/// # Errors
+/// [`NoAnswer::OutOfTime`] if the time ran out before the first anchor was known.
+pub fn page(
+    context: Context<'_>,
+    index: Option<&ReplicaIndex>,
+    query: &Listing<'_>,
+    (order, after): (Order, Option<SortKey>),
+    sight: &mut Sight,
+) -> Result<(Vec<Arc<Anchor>>, Option<SortKey>), NoAnswer> {
+    candidates::of_listing(context, index, query, |scan| first(scan, query, order, after, sight))
+}
+
+fn first(
+    scan: CandidateScan<'_>,
+    query: &Listing<'_>,
+    order: Order,
+    after: Option<SortKey>,
+    sight: &mut Sight,
+) -> Result<(Vec<Arc<Anchor>>, Option<SortKey>), NoAnswer> {
+    let (rows, deadline) = (scan.rows, scan.deadline);
+    let mut queue = scan.rank(&|queue, batch| queue.add_by_time(batch, order, after))?;
+    let (mut anchors, mut bytes, stop_by) = (Vec::new(), 0, deadline.three_quarters());
+    while let Some((rank, id)) = queue.pop() {
+        let row = rows.anchor(id)?;
+        // A page token tells where this has stopped, so that is never at a hidden anchor.
+        let Some(anchor) = row.filter(|anchor| query.filter.sees(anchor)) else { continue };
+        // The row may be newer than its summary.
+        if after < Some(order.key(&anchor)) && query.accepts(&anchor) && sight.sees(&anchor) {
+            bytes += size(&anchor);
+            anchors.push(anchor);
+        }
+        if query.limit <= anchors.len() || LIST_BYTES_MAX <= bytes || stop_by.has_passed() {
+            return Ok((anchors, Some(SortKey { rank, key: id.key() })));
+        }
+    }
+    Ok((anchors, None))
+}

@@ -1,0 +1,31 @@
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod memory;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anchorhold_geometry::{GeoPoint, Orientation};
+use anchorhold_model::{AccountNumber, Anchor, AnchorId, Pose, RequestId, Timestamp};
+use anchorhold_proto::convert::AnchorDraft;
+
+const ACCOUNT: AccountNumber = AccountNumber(1);
+
+pub(crate) fn anchor(item: u32, latitude_deg: f64, expire_time: Option<u64>) -> Arc<Anchor> {
+    let point = GeoPoint::new(latitude_deg, 11.0, 0.0).unwrap();
+    let home = GeoPoint::new(48.0, 11.0, 0.0).unwrap();
+    let orientation = Orientation::IDENTITY;
+    let home = Pose::Geo { point: home, orientation };
+    let id = AnchorId::derive(ACCOUNT, &home, RequestId(1), item, 0);
+    let draft = AnchorDraft {
+        pose: Pose::Geo { point, orientation },
+        accuracy: anchorhold_model::Accuracy::default(),
+        properties: BTreeMap::new(),
+        tags: std::collections::BTreeSet::new(),
+        expire_time: expire_time.map(Timestamp),
+        creator: String::new(),
+        quality: None,
+        audience: [].into(),
+        links: Vec::new(),
+    };
+    Arc::new(draft.into_anchor(id))
+}
