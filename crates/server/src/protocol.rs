@@ -665,6 +665,12 @@ pub enum ShardError {
          `anchorhold backup restore LOCATION --maps-only --id ID`"
     )]
     MapLost,
+    /// The replica is current, but its search has no answer now. Needs format 9.
+    #[error("the search gave up: {reason}")]
+    SearchGaveUp {
+        /// Why.
+        reason: String,
+    },
 }
 
 impl ShardRequest {

@@ -17,6 +17,7 @@ mod localize;
 mod long_call;
 mod nearest;
 mod ordered;
+mod preparation;
 mod radio;
 mod read;
 pub(crate) mod relay;
@@ -121,7 +122,9 @@ impl Core {
             ShardRequest::Ordered(query, by, after) => {
                 Box::pin(ordered::serve(self, replica, (query, by, after), routed, deadline)).await
             }
-            ShardRequest::Nearest(query) => self.nearest(replica, &query, routed, deadline).await,
+            ShardRequest::Nearest(query) => {
+                nearest::serve(self, replica, &query, routed, deadline).await
+            }
             ShardRequest::Localize(query) => {
                 Box::pin(localize::localize(self, replica, query, routed, deadline)).await
             }

@@ -40,7 +40,9 @@ impl Core {
             // Try again later.
             ShardError::Busy => overloaded("shard_busy", &error.to_string(), OVERLOAD_PAUSE),
             // Try again soon.
-            ShardError::Merging | ShardError::NotMerged { .. } => {
+            ShardError::Merging
+            | ShardError::NotMerged { .. }
+            | ShardError::SearchGaveUp { .. } => {
                 Failure::new(Reason::ShardUnavailable, error.to_string())
                     .retry_after(OVERLOAD_PAUSE)
             }

@@ -195,6 +195,7 @@ impl<'a> Dispatch<'a> {
                 | ShardError::NoLeader
                 | ShardError::Behind
                 | ShardError::Failed { .. }
+                | ShardError::SearchGaveUp { .. }
                 | ShardError::TimeUp => {}
             }
             tries.failed.push(node);
