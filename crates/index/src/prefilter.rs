@@ -107,10 +107,7 @@ impl Prefilter {
     fn side(&self, region: &RegionSpec, summary: &Summary) -> Side {
         let FixedPosition { x, y, z, .. } = summary.position;
         let [[west, east], y_bounds, z_bounds] = self.bounds;
-        let within = |radius_m: f64, reach_m: f64| match summary
-            .pose()
-            .and_then(|pose| region.distance_m(&pose))
-        {
+        let within = |radius_m: f64, reach_m: f64| match region.distance_m(&summary.pose()) {
             Some(distance_m) if distance_m + POSITION_ERROR_M < radius_m => Side::Inside,
             Some(distance_m) if reach_m < distance_m - POSITION_ERROR_M => Side::Outside,
             Some(_) | None => Side::Edge,

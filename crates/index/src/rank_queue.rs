@@ -42,10 +42,9 @@ impl RankQueue {
         is_horizontal: bool,
     ) {
         for Candidate { summary, .. } in candidates {
-            let at = summary
-                .pose()
-                .map(|it| if is_horizontal { it.projection() } else { it.position() });
-            let bound_m = at.map_or(0.0, |at| (at.distance_m(center) - POSITION_ERROR_M).max(0.0));
+            let pose = summary.pose();
+            let at = if is_horizontal { pose.projection() } else { pose.position() };
+            let bound_m = (at.distance_m(center) - POSITION_ERROR_M).max(0.0);
             self.added.push(Reverse((bound_m.to_bits(), summary.id)));
         }
     }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::f64::consts::PI;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
 use anchorhold_geometry::{GeoPoint, Orientation};
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{Anchor, AnchorId, LocalPosition, Pose, Space, Timestamp};
@@ -88,26 +89,21 @@ impl Summary {
         Self { id, create_time, update_time, position, terms }
     }
 
-    /// The anchor's position within [`POSITION_ERROR_M`]. `None` if rounding has made it invalid.
-    pub(crate) fn pose(&self) -> Option<Pose> {
+    /// The anchor's position within [`POSITION_ERROR_M`].
+    pub(crate) fn pose(&self) -> Pose {
         let FixedPosition { x, y, z, .. } = self.position;
         let meters = |fixed: u32| from_fixed(fixed.into(), COORDINATE_M_MAX);
         let orientation = Orientation::IDENTITY;
-        Some(match self.id.space()? {
-            Space::Earth => {
-                let (latitude, longitude) =
-                    (from_fixed(y.into(), 90.0), from_fixed(x.into(), 180.0));
-                Pose::Geo {
-                    point: GeoPoint::new(latitude, longitude, meters(z)).ok()?,
-                    orientation,
-                }
-            }
-            Space::Local(space) => Pose::Local {
-                space,
-                position: LocalPosition::new([x, y, z].map(meters))?,
-                orientation,
-            },
-        })
+        if let Some(Space::Local(space)) = self.id.space() {
+            let position = LocalPosition::new([x, y, z].map(meters));
+            let position = position.expect("the middle of a step is within the bounds");
+            return Pose::Local { space, position, orientation };
+        }
+        // The limits of a height lie within a step, so its middle may be beyond them.
+        let height_m = meters(z).clamp(HEIGHT_M_MIN, HEIGHT_M_MAX);
+        let point =
+            GeoPoint::new(from_fixed(y.into(), 90.0), from_fixed(x.into(), 180.0), height_m);
+        Pose::Geo { point: point.expect("all three are within their bounds"), orientation }
     }
 }
 

@@ -1,5 +1,8 @@
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod memory;
+mod world;
+mod draw;
+mod plain_scan;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
