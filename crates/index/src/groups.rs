@@ -3,7 +3,7 @@
 //! Positions are added up as integers, so a mean does not depend on how the anchors are spread over shards.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use anchorhold_model::{Anchor, AnchorId};
 use anchorhold_proto::limits::COUNT_GROUPS_MAX;
@@ -12,7 +12,8 @@ use anchorhold_proto::v1;
 use serde::{Deserialize, Serialize};
 
 use crate::prefilter::Candidate;
-use crate::summary::{FixedPosition, Summary, from_fixed};
+use crate::summary::{FixedPosition, from_fixed};
+use crate::totals::{Node, Totals};
 
 /// Bytes of the texts of one page's keys, at most. With them a page fits a stock client.
 const KEY_BYTES_MAX: usize = 1 << 20;
@@ -39,55 +40,26 @@ struct Sums {
     y: u128,
 }
 
-/// Some neighbors in the order of ids, which are all certain to count.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Leaf<'a> {
-    /// At least one.
-    pub(crate) summaries: &'a [Summary],
-    /// Kept for later counts, until the summaries change.
-    pub(crate) totals: &'a OnceLock<LeafTotals>,
-}
-
-/// What a count needs of a [`Leaf`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LeafTotals {
-    x: u64,
-    y: u64,
-    /// The highest zoom at which the leaf lies in one tile.
-    zoom_max: u32,
-}
-
-impl LeafTotals {
-    fn of(summaries: &[Summary]) -> Self {
-        let (first, mut x, mut y, mut differing) = (summaries[0].position, 0, 0, 0);
-        for Summary { position, .. } in summaries {
-            x += u64::from(position.x);
-            y += u64::from(position.y);
-            differing |= (position.x ^ first.x) | (position.mercator_y ^ first.mercator_y);
-        }
-        Self { x, y, zoom_max: differing.leading_zeros() }
-    }
-}
-
 impl GroupCounts {
     /// Counts at once each leaf that lies in one group. The anchors of the others join the rest of their
     /// batch, the `candidates` for [`Self::add`]. So do all if the page may end within the batch.
     pub(crate) fn add_leaves(
         &mut self,
         grouping: &Grouping,
-        leaves: &[Leaf<'_>],
+        leaves: &[&Node],
         candidates: &mut Vec<Candidate>,
     ) {
         let given = candidates.len();
-        let anchors = given + leaves.iter().map(|leaf| leaf.summaries.len()).sum::<usize>();
+        let anchors = given + leaves.iter().map(|leaf| leaf.items.len()).sum::<usize>();
         let zoom = match grouping {
             Grouping::Total => Some(0),
             Grouping::Tile(zoom) => Some(*zoom),
             Grouping::Creator | Grouping::Property(_) => None,
         };
         let zoom = zoom.filter(|_| self.groups.len() + anchors <= COUNT_GROUPS_MAX);
-        for &Leaf { summaries, totals } in leaves {
-            let &LeafTotals { x, y, zoom_max } = totals.get_or_init(|| LeafTotals::of(summaries));
+        for leaf in leaves {
+            let (summaries, &Totals { sums: [x, y], zoom_max, .. }) =
+                (&leaf.items, Totals::of(leaf));
             if let Some(last) = summaries.last()
                 && zoom.is_some_and(|zoom| zoom <= zoom_max)
             {
@@ -220,10 +192,13 @@ impl Sums {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::OnceLock;
+
     use anchorhold_model::{AccountNumber, RequestId};
     use anchorhold_proto::convert::pose_from_wire;
 
     use super::*;
+    use crate::summary::Summary;
 
     /// Ascending, with so many in each tile of zoom 20.
     fn summaries(count: u32, per_tile: u32) -> Vec<Summary> {
@@ -246,14 +221,18 @@ mod tests {
     ) -> (Option<AnchorId>, Option<AnchorId>, v1::CountAnchorsResponse) {
         let mut counts = GroupCounts::default();
         let next = all.chunks(1_000).find_map(|batch| {
-            let (totals, mut leaves, mut rest) =
-                (vec![OnceLock::new(); 25], Vec::new(), Vec::new());
-            for (some, totals) in batch.chunks(40).zip(&totals) {
+            let (mut leaves, mut rest) = (Vec::new(), Vec::new());
+            for some in batch.chunks(40) {
                 let (single, summaries) = some.split_at(if by_leaves { 3 } else { 40 });
                 rest.extend(single.iter().map(|&summary| Candidate { summary, is_certain: true }));
-                leaves.extend(by_leaves.then_some(Leaf { summaries, totals }));
+                let (items, children) = (summaries.to_vec(), Vec::new());
+                leaves.extend(by_leaves.then_some(Node {
+                    items,
+                    children,
+                    summary: OnceLock::new(),
+                }));
             }
-            counts.add_leaves(grouping, &leaves, &mut rest);
+            counts.add_leaves(grouping, &Vec::from_iter(&leaves), &mut rest);
             counts.add(grouping, &rest, &[])
         });
         (next, counts.last(), counts.into_wire())

@@ -24,6 +24,7 @@ mod readers;
 
 mod summaries;
 mod summary;
+mod totals;
 mod prefilter;
 mod rank_queue;
 mod groups;

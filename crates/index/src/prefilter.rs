@@ -12,6 +12,7 @@ use anchorhold_proto::query::{Comparator, Condition, Decimal, TextField, TimeFie
 use crate::summary::{
     BloomFilter, FixedPosition, POSITION_ERROR_M, SMALL_NUMBERS, Summary, Term, TermSet, to_fixed,
 };
+use crate::totals::{Node, Totals};
 
 /// The part of a query that summaries can answer.
 pub(crate) struct Prefilter {
@@ -85,6 +86,11 @@ impl Prefilter {
     /// False only if the anchor fails the filter.
     pub(crate) fn may_pass(&self, summary: &Summary) -> bool {
         self.test.as_ref().is_none_or(|test| test.may_pass(summary))
+    }
+
+    /// False only if the times of all anchors below a node fail the filter.
+    pub(crate) fn may_pass_below(&self, node: &Node) -> bool {
+        self.test.as_ref().is_none_or(|test| test.may_pass_below(node))
     }
 
     /// Appends the candidates among the summaries that lie in a range.
@@ -247,6 +253,21 @@ impl Test {
                 BloomFilter::default()
             }
         }
+    }
+
+    fn may_pass_below(&self, node: &Node) -> bool {
+        let (by, time_ns, [low, high]) = match self {
+            Self::All(tests) => return tests.iter().all(|test| test.may_pass_below(node)),
+            Self::Any(tests) => return tests.iter().any(|test| test.may_pass_below(node)),
+            Self::Terms(..) | Self::AnyTerm(..) => return true,
+            Self::Created(by, time_ns) => (*by, *time_ns, Totals::of(node).times.create),
+            Self::Updated(by, time_ns) => (*by, *time_ns, Totals::of(node).times.update),
+        };
+        if by == Comparator::Equal {
+            return Comparator::LessOrEqual.accepts_time(low, time_ns)
+                && Comparator::GreaterOrEqual.accepts_time(high, time_ns);
+        }
+        by.accepts_time(low, time_ns) || by.accepts_time(high, time_ns)
     }
 
     fn may_pass(&self, summary: &Summary) -> bool {

@@ -49,11 +49,16 @@ impl RankQueue {
         }
     }
 
-    /// Takes the first candidate, with its rank.
-    pub(crate) fn pop(&mut self) -> Option<(u64, AnchorId)> {
+    /// The first candidate, with its rank.
+    pub(crate) fn peek(&mut self) -> Option<(u64, AnchorId)> {
         if !self.added.is_empty() {
             self.heap.append(&mut std::mem::take(&mut self.added).into());
         }
+        self.heap.peek().map(|first| first.0)
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<(u64, AnchorId)> {
+        self.peek()?;
         self.heap.pop().map(|first| first.0)
     }
 }

@@ -12,9 +12,6 @@ const ITEMS_MAX: usize = 64;
 /// A node's capacity grows by this many items. Doubling it would waste up to half.
 const CAPACITY_STEP: usize = 4;
 
-/// Takes items of a leaf, with its cached summary if they are all of them.
-type VisitSlice<'a, 'b, T, S> = dyn FnMut(&'a [T], Option<&'a OnceLock<S>>) -> bool + 'b;
-
 #[derive(Clone)]
 pub(crate) struct SortedSet<T, S = ()> {
     root: Arc<Node<T, S>>,
@@ -85,15 +82,6 @@ impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
 
     /// Visits the items after those that `is_before` accepts, ascending, until `visit` returns false.
     pub(crate) fn scan(&self, is_before: &dyn Fn(&T) -> bool, visit: &mut dyn FnMut(&T) -> bool) {
-        self.scan_slices(is_before, &mut |items, _| items.iter().all(&mut *visit));
-    }
-
-    /// The same for the items of one leaf at a time. No slice is empty.
-    pub(crate) fn scan_slices<'a>(
-        &'a self,
-        is_before: &dyn Fn(&T) -> bool,
-        visit: &mut VisitSlice<'a, '_, T, S>,
-    ) {
         self.root.scan(Some(is_before), visit);
     }
 }
@@ -107,15 +95,14 @@ impl<T, S> Node<T, S> {
         self.children.is_empty()
     }
 
-    fn scan<'a>(
-        &'a self,
+    fn scan(
+        &self,
         mut is_before: Option<&dyn Fn(&T) -> bool>,
-        visit: &mut VisitSlice<'a, '_, T, S>,
+        visit: &mut dyn FnMut(&T) -> bool,
     ) -> bool {
         let start = is_before.map_or(0, |is_before| self.items.partition_point(is_before));
         if self.is_leaf() {
-            let summary = (start == 0).then_some(&self.summary);
-            return start == self.items.len() || visit(&self.items[start..], summary);
+            return self.items[start..].iter().all(visit);
         }
         // Only the first of these children can have items to skip.
         self.children[start.saturating_sub(1)..].iter().all(|it| it.scan(is_before.take(), visit))

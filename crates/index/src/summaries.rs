@@ -4,23 +4,37 @@
 //! their time depend on what such an anchor holds. It scans the public summaries, and looks up the
 //! restricted ones that its own lists name.
 
+mod by_time;
+
+use std::sync::Arc;
+
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
 
-use crate::groups::{Leaf, LeafTotals};
+pub(crate) use self::by_time::ByTime;
 use crate::lists::{IdPostings, Lists};
 use crate::prefilter::{Candidate, Prefilter};
 use crate::readers::Selection;
 use crate::sorted_set::SortedSet;
 use crate::summary::Summary;
+use crate::totals::{Node, Totals};
 
 /// Summaries of each set or list that one batch tests, about.
 pub(crate) const BATCH_SUMMARIES: usize = 1_024;
 
 #[derive(Clone, Default)]
 pub(crate) struct Summaries {
-    public: SortedSet<Summary, LeafTotals>,
-    restricted: SortedSet<Summary, LeafTotals>,
+    public: Tree,
+    restricted: Tree,
+}
+
+type Tree = SortedSet<Summary, Arc<Totals>>;
+
+/// A node, and the keys from its first up to the first of the next node.
+#[derive(Clone, Copy)]
+struct Span<'a> {
+    node: &'a Node,
+    keys: KeyRange,
 }
 
 /// The summaries that one viewer may scan, at one moment. It holds no lock.
@@ -65,65 +79,111 @@ impl SummaryView {
         &'a self,
         range: &mut KeyRange,
         prefilter: &Prefilter,
-        leaves: Option<&mut Vec<Leaf<'a>>>,
+        leaves: Option<&mut Vec<&'a Node>>,
     ) -> Vec<Candidate> {
         let (mut found, mut leaves) = (Vec::new(), leaves.filter(|_| prefilter.accepts_all()));
         select(&self.summaries.public, range, prefilter, &mut found, leaves.as_deref_mut());
         let (public, public_end) = (found.len(), range.end);
-        if let Some((postings, lists)) = &self.lists {
-            let mut ids = Vec::new();
-            for list in lists {
-                let listed = postings.ids(*list, *range, BATCH_SUMMARIES + 1);
-                range.end = listed.get(BATCH_SUMMARIES).map(|id| id.key()).or(range.end);
-                ids.extend(listed);
-            }
-            ids.retain(|id| range.contains_id(*id));
-            ids.sort_unstable();
-            ids.dedup();
-            let listed =
-                ids.iter().filter_map(|id| self.summaries.restricted.get(&Summary::key(*id)));
-            prefilter.select(&Vec::from_iter(listed.copied()), range, &mut found);
-            // A list is named by a hash, so only the row proves that the token sees the anchor.
-            found[public..].iter_mut().for_each(|it| it.is_certain = false);
-        } else {
-            select(&self.summaries.restricted, range, prefilter, &mut found, None);
+        match self.lists {
+            Some(_) => self.select_listed(range, prefilter, &mut found),
+            None => select(&self.summaries.restricted, range, prefilter, &mut found, None),
         }
         // The range may end within a leaf, or have become shorter since.
         let is_cut =
-            |leaf: &mut Leaf<'_>| leaf.summaries.last().is_some_and(|it| !range.contains_id(it.id));
+            |leaf: &mut &Node| leaf.items.last().is_some_and(|it| !range.contains_id(it.id));
         for leaf in leaves.into_iter().flat_map(|leaves| leaves.extract_if(.., is_cut)) {
-            prefilter.select(leaf.summaries, range, &mut found);
+            prefilter.select(&leaf.items, range, &mut found);
         }
         if (public, public_end) != (found.len(), range.end) {
             Candidate::merge_within(&mut found, range);
         }
         found
     }
+
+    /// [`Self::batch`] for the restricted anchors that a token's lists name.
+    fn select_listed(
+        &self,
+        range: &mut KeyRange,
+        prefilter: &Prefilter,
+        found: &mut Vec<Candidate>,
+    ) {
+        let Some((postings, lists)) = &self.lists else { return };
+        let (mut ids, before) = (Vec::new(), found.len());
+        for list in lists {
+            let listed = postings.ids(*list, *range, BATCH_SUMMARIES + 1);
+            range.end = listed.get(BATCH_SUMMARIES).map(|id| id.key()).or(range.end);
+            ids.extend(listed);
+        }
+        ids.retain(|id| range.contains_id(*id));
+        ids.sort_unstable();
+        ids.dedup();
+        let listed = ids.iter().filter_map(|id| self.summaries.restricted.get(&Summary::key(*id)));
+        prefilter.select(&Vec::from_iter(listed.copied()), range, found);
+        // A list is named by a hash, so only the row proves that the token sees the anchor.
+        found[before..].iter_mut().for_each(|it| it.is_certain = false);
+    }
 }
 
-/// [`SummaryView::batch`] for one set.
+/// [`SummaryView::batch`] for one tree.
 fn select<'a>(
-    set: &'a SortedSet<Summary, LeafTotals>,
+    tree: &'a Tree,
     range: &mut KeyRange,
     prefilter: &Prefilter,
     found: &mut Vec<Candidate>,
-    mut leaves: Option<&mut Vec<Leaf<'a>>>,
+    mut leaves: Option<&mut Vec<&'a Node>>,
 ) {
-    let (start, mut tested) = (range.start, 0);
-    set.scan_slices(&|it| it.id.key() < start, &mut |summaries, totals| {
-        let first = summaries[0].id.key();
-        if !range.contains(first) {
-            return false;
-        }
+    let (asked, mut tested) = (*range, 0);
+    let enters =
+        |span: &Span<'a>| span.keys.overlaps(&asked) && prefilter.may_pass_below(span.node);
+    let Some(root) = Span::root(tree) else { return };
+    root.visit_leaves(&enters, &mut |leaf| {
+        let summaries = &leaf.items[leaf.items.partition_point(|it| it.id.key() < asked.start)..];
+        let Some(first) = summaries.first().filter(|it| asked.contains_id(it.id)) else {
+            return true;
+        };
         if BATCH_SUMMARIES <= tested {
-            range.end = Some(first);
+            range.end = Some(first.id.key());
             return false;
         }
         tested += summaries.len();
-        match leaves.as_mut().zip(totals) {
-            Some((leaves, totals)) => leaves.push(Leaf { summaries, totals }),
+        match leaves.as_mut().filter(|_| summaries.len() == leaf.items.len()) {
+            Some(leaves) => leaves.push(leaf),
             None => prefilter.select(summaries, range, found),
         }
         true
     });
+}
+
+impl<'a> Span<'a> {
+    /// `None` if the tree is empty.
+    fn root(tree: &'a Tree) -> Option<Self> {
+        let start = tree.root().items.first()?.id.key();
+        Some(Self { node: tree.root(), keys: KeyRange { start, end: None } })
+    }
+
+    fn children(self) -> impl Iterator<Item = Self> {
+        let first_of = move |at: usize| self.node.items.get(at).map(|it| it.id.key());
+        self.node.children.iter().enumerate().filter_map(move |(at, node)| {
+            let keys = KeyRange { start: first_of(at)?, end: first_of(at + 1).or(self.keys.end) };
+            Some(Self { node, keys })
+        })
+    }
+
+    /// The ranges must be ascending and disjoint.
+    fn overlaps_any(&self, ranges: &[KeyRange]) -> bool {
+        let at = ranges.partition_point(|it| it.end.is_some_and(|end| end <= self.keys.start));
+        ranges.get(at).is_some_and(|range| range.overlaps(&self.keys))
+    }
+
+    /// Visits the leaves below the nodes that it `enters`, ascending, until `visit` returns false.
+    fn visit_leaves(
+        self,
+        enters: &impl Fn(&Self) -> bool,
+        visit: &mut impl FnMut(&'a Node) -> bool,
+    ) -> bool {
+        match self.node.is_leaf() {
+            true => visit(self.node),
+            false => self.children().filter(enters).all(|child| child.visit_leaves(enters, visit)),
+        }
+    }
 }

@@ -3,6 +3,8 @@ mod memory;
 mod world;
 mod draw;
 mod plain_scan;
+mod notes;
+mod cost;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

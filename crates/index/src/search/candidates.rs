@@ -10,11 +10,11 @@ use anchorhold_model::{Anchor, AnchorId, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
 
 use super::{Context, Listing, NoAnswer, TimeLimit};
-use crate::groups::Leaf;
 use crate::prefilter::{Candidate, Prefilter};
 use crate::rank_queue::RankQueue;
 use crate::summaries::{BATCH_SUMMARIES, SummaryView};
 use crate::summary::Summary;
+use crate::totals::Node;
 use crate::{ReplicaIndex, Rows};
 
 pub(super) struct CandidateScan<'a> {
@@ -49,7 +49,7 @@ impl<'a> CandidateScan<'a> {
     /// The same, but whole leaves of candidates may go to `leaves`.
     pub(super) fn next_batch_with(
         &mut self,
-        leaves: Option<&mut Vec<Leaf<'a>>>,
+        leaves: Option<&mut Vec<&'a Node>>,
     ) -> Result<Option<Vec<Candidate>>, NoAnswer> {
         let Some(whole) = self.ranges.pop_front() else { return Ok(None) };
         let mut tested = whole;

@@ -8,6 +8,7 @@ use anchorhold_proto::query::{Order, SortKey};
 use super::candidates::{self, CandidateScan};
 use super::{Context, LIST_BYTES_MAX, Listing, NoAnswer, Sight, size};
 use crate::ReplicaIndex;
+use crate::summaries::{ByTime, SummaryView};
 
 /// The first anchors after a place. If there may be more, also the last place that was looked at. Without
 /// an index the rows are scanned.
@@ -31,10 +32,15 @@ fn first(
     after: Option<SortKey>,
     sight: &mut Sight,
 ) -> Result<(Vec<Arc<Anchor>>, Option<SortKey>), NoAnswer> {
-    let (rows, deadline) = (scan.rows, scan.deadline);
-    let mut queue = scan.rank(&|queue, batch| queue.add_by_time(batch, order, after))?;
+    let CandidateScan { rows, summaries, prefilter, deadline, .. } = scan;
+    let ranges = Vec::from_iter(scan.ranges.iter().copied().filter(|range| !range.is_empty()));
+    // Rows, and the anchors of a token's lists, are in no tree that knows their times.
+    let listed = summaries.map(SummaryView::listed_only);
+    let others = CandidateScan { summaries: listed.as_ref(), ..scan };
+    let others = others.rank(&|queue, batch| queue.add_by_time(batch, order, after))?;
+    let mut queue = ByTime::new(summaries, others, &ranges, prefilter, (order, after));
     let (mut anchors, mut bytes, stop_by) = (Vec::new(), 0, deadline.three_quarters());
-    while let Some((rank, id)) = queue.pop() {
+    while let Some((rank, id)) = queue.pop(deadline)? {
         let row = rows.anchor(id)?;
         // A page token tells where this has stopped, so that is never at a hidden anchor.
         let Some(anchor) = row.filter(|anchor| query.filter.sees(anchor)) else { continue };

@@ -1,0 +1,60 @@
+//! What a node of a tree of summaries caches about all anchors below it.
+//!
+//! The first search that needs the totals computes them, and a write clears those on its path. So writes
+//! pay nothing for them, and a later search computes only what has changed.
+
+use std::sync::Arc;
+
+use anchorhold_model::Timestamp;
+
+use crate::sorted_set;
+use crate::summary::Summary;
+
+pub(crate) type Node = sorted_set::Node<Summary, Arc<Totals>>;
+
+pub(crate) struct Totals {
+    pub(crate) times: TimeBounds,
+    /// Of a leaf only: the sums of its anchors' x and y.
+    pub(crate) sums: [u64; 2],
+    /// Of a leaf only: the highest zoom at which it lies in one tile.
+    pub(crate) zoom_max: u32,
+}
+
+/// The lowest and the highest of both times.
+#[derive(Clone, Copy)]
+pub(crate) struct TimeBounds {
+    pub(crate) create: [Timestamp; 2],
+    pub(crate) update: [Timestamp; 2],
+}
+
+impl Totals {
+    /// The node must not be empty.
+    pub(crate) fn of(node: &Node) -> &Self {
+        node.summary.get_or_init(|| {
+            let first = &node.items[0];
+            let (mut times, mut sums, mut differing) = (TimeBounds::of(first), [0; 2], 0);
+            node.children.iter().for_each(|child| times.extend(Self::of(child).times));
+            for summary in node.items.iter().filter(|_| node.is_leaf()) {
+                let (at, first) = (summary.position, first.position);
+                times.extend(TimeBounds::of(summary));
+                sums = [sums[0] + u64::from(at.x), sums[1] + u64::from(at.y)];
+                differing |= (at.x ^ first.x) | (at.mercator_y ^ first.mercator_y);
+            }
+            Arc::new(Self { times, sums, zoom_max: differing.leading_zeros() })
+        })
+    }
+}
+
+impl TimeBounds {
+    fn of(summary: &Summary) -> Self {
+        Self { create: [summary.create_time; 2], update: [summary.update_time; 2] }
+    }
+
+    fn extend(&mut self, other: Self) {
+        for (own, [low, high]) in
+            [(&mut self.create, other.create), (&mut self.update, other.update)]
+        {
+            *own = [own[0].min(low), own[1].max(high)];
+        }
+    }
+}
