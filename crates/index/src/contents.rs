@@ -21,7 +21,8 @@ pub use crate::projections::{ProjectionBuild, Scanned};
 use crate::radio::{self, RadioIndex, RadioTags};
 use crate::readers::Selection;
 use crate::summaries::Summaries;
-use crate::summary::Summary;
+pub use crate::summaries::{PostingsBuild, ScannedPostings};
+use crate::summary::{Summary, TermHash};
 use crate::view::Change;
 pub use crate::view::{Filter, Inheritance, Inherited, View};
 use crate::{Frame, RowsError, ScanRecords};
@@ -88,6 +89,7 @@ pub struct Loaded {
 struct Place {
     location: Location,
     summary: Summary,
+    terms: Vec<TermHash>,
     radio: RadioTags,
     map_bytes: Option<u32>,
     expire_time: Option<Timestamp>,
@@ -231,6 +233,16 @@ impl Contents {
             scanned,
             &mut self.positions.forests,
         )
+    }
+
+    /// A build that drops the stale postings, if they are many and it has not begun before.
+    pub fn begin_postings(&mut self) -> Option<PostingsBuild> {
+        self.summaries.begin_postings()
+    }
+
+    /// Ends that build; `None` if it has failed. `scanned` gets the old postings, to free them off the lock.
+    pub fn finish_postings(&mut self, scanned: Option<&mut ScannedPostings>) {
+        self.summaries.finish_postings(scanned);
     }
 
     /// Counts a search. If the frame's forest is searched but not written, and `take_permit` gives a
@@ -381,7 +393,9 @@ impl Contents {
         self.expiries.set(id, expire_time);
         let place = place.filter(|_| expire_time.is_none_or(|time| shard_time < time));
         match &place {
-            Some(place) => self.summaries.insert(&place.summary, place.location.is_public()),
+            Some(place) => {
+                self.summaries.insert(&place.summary, &place.terms, place.location.is_public())
+            }
             None => self.summaries.remove(id),
         }
         self.positions.set(id, place.map(|place| place.location), touched);
@@ -419,7 +433,8 @@ impl Loaded {
             &mut |anchor| {
                 if let Some(frame) = Frame::of(anchor.id) {
                     positions.add(frame, &anchor);
-                    summaries.insert(&Summary::of(&anchor), anchor.audience.is_empty());
+                    let (summary, terms) = Summary::with_terms(&anchor);
+                    summaries.insert(&summary, &terms, anchor.audience.is_empty());
                     expiries.set(anchor.id, anchor.expire_time);
                     radio.set(anchor.id.key(), radio::tags_of(&anchor));
                     maps.set(anchor.id, map_sizes::bytes_of(&anchor));
@@ -427,6 +442,7 @@ impl Loaded {
             },
             &mut |id, operation, time| operations.push(KeptOperation::new(id, operation, time)),
         )?;
+        summaries.mark_built();
         let positions = positions.finish().map_err(RowsError::new)?;
         Ok(Self { positions, summaries, expiries, radio, maps, operations })
     }
@@ -435,14 +451,9 @@ impl Loaded {
 impl Place {
     fn of(anchor: &Anchor, is_projected: bool) -> Self {
         let (location, radio) = (Location::of(anchor, is_projected), radio::tags_of(anchor));
-        let map_bytes = map_sizes::bytes_of(anchor);
-        Self {
-            location,
-            summary: Summary::of(anchor),
-            radio,
-            map_bytes,
-            expire_time: anchor.expire_time,
-        }
+        let (map_bytes, (summary, terms)) =
+            (map_sizes::bytes_of(anchor), Summary::with_terms(anchor));
+        Self { location, summary, terms, radio, map_bytes, expire_time: anchor.expire_time }
     }
 }
 

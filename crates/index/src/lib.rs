@@ -25,6 +25,7 @@ mod readers;
 mod summaries;
 mod summary;
 mod totals;
+mod cell_postings;
 mod prefilter;
 mod rank_queue;
 mod groups;

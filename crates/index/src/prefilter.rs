@@ -7,10 +7,12 @@
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::convert::{FilterSpec, RegionSpec};
-use anchorhold_proto::query::{Comparator, Condition, Decimal, TextField, TimeField, is_among};
+use anchorhold_proto::query::{Comparator, Condition, Decimal, TextField, TimeField};
 
+use crate::cell_postings::{CELLS_MAX, Cell};
 use crate::summary::{
-    BloomFilter, FixedPosition, POSITION_ERROR_M, SMALL_NUMBERS, Summary, Term, TermSet, to_fixed,
+    BloomFilter, FixedPosition, POSITION_ERROR_M, SMALL_NUMBERS, Summary, Term, TermHash, TermSet,
+    to_fixed,
 };
 use crate::totals::{Node, Totals};
 
@@ -35,11 +37,13 @@ pub(crate) struct Candidate {
     pub(crate) is_certain: bool,
 }
 
+type CellsOfTerm<'a> = dyn Fn(TermHash) -> Option<Vec<Cell>> + 'a;
+
 enum Test {
     All(Vec<Self>),
     Any(Vec<Self>),
-    Terms(BloomFilter),
-    AnyTerm(TermSet),
+    Term(TermHash, BloomFilter),
+    AnyTerm(Vec<TermHash>, TermSet),
     Created(Comparator, i128),
     Updated(Comparator, i128),
 }
@@ -55,19 +59,16 @@ enum Side {
 impl Prefilter {
     /// Prepares a query. With a region, only summaries of its space may be tested.
     pub(crate) fn new(filter: &FilterSpec, region: Option<RegionSpec>) -> Self {
-        let terms = (filter.properties.iter().map(|(key, value)| Term::Property(key, value)))
-            .chain(filter.tags_all.iter().map(|tag| Term::Tag(tag)))
+        let properties = filter.properties.iter().map(|(key, value)| Test::property(key, value));
+        let terms = (filter.tags_all.iter().map(|tag| Term::Tag(tag)))
             .chain(filter.creator.as_deref().map(Term::Creator))
             .chain(filter.linked_to.map(Term::Link))
             .chain(filter.feature_map_format.as_deref().map(Term::MapFormat));
-        let terms = Some(BloomFilter::of(terms)).filter(|it| *it != BloomFilter::default());
         let tags = Vec::from_iter(filter.tags_any.iter().map(|tag| Test::term(Term::Tag(tag))));
-        let tests = [
-            terms.map(Test::Terms),
-            (!tags.is_empty()).then_some(Test::Any(tags)),
-            filter.expression.as_ref().and_then(|it| Test::of(it.condition())),
-        ];
-        let test = Test::all(tests.into_iter().flatten().collect());
+        let tests = (properties.chain(terms.map(Test::term)))
+            .chain((!tags.is_empty()).then_some(Test::Any(tags)))
+            .chain(filter.expression.as_ref().and_then(|it| Test::of(it.condition())));
+        let test = Test::all(tests.collect());
         let bounds = region.as_ref().map(bounds_of).unwrap_or_default();
         let required = test.as_ref().map(Test::required).unwrap_or_default();
         Self { test, required, has_conditions: !filter.is_empty(), region, bounds }
@@ -86,6 +87,12 @@ impl Prefilter {
     /// False only if the anchor fails the filter.
     pub(crate) fn may_pass(&self, summary: &Summary) -> bool {
         self.test.as_ref().is_none_or(|test| test.may_pass(summary))
+    }
+
+    /// The only cells in which an anchor can pass, ascending, given those of each term. `None` is more
+    /// than [`CELLS_MAX`].
+    pub(crate) fn cells(&self, of_term: &CellsOfTerm<'_>) -> Option<Vec<Cell>> {
+        self.test.as_ref()?.cells(of_term)
     }
 
     /// False only if the times of all anchors below a node fail the filter.
@@ -182,12 +189,24 @@ fn between(value: u32, [low, high]: [u32; 2]) -> Side {
     }
 }
 
-fn term_of<'a>(field: &'a TextField, value: &'a str) -> Term<'a> {
+fn hashed_text(field: &TextField, value: &str) -> (TermHash, BloomFilter) {
     match field {
-        TextField::Property(key) => Term::Property(key, value),
-        TextField::Alias => Term::Alias(value),
-        TextField::Creator => Term::Creator(value),
+        TextField::Property(key) => {
+            Term::property(key, value, Decimal::parse(value).as_ref()).hashed()
+        }
+        TextField::Alias => Term::Alias(value).hashed(),
+        TextField::Creator => Term::Creator(value).hashed(),
     }
+}
+
+fn union(mut parts: impl Iterator<Item = Option<Vec<Cell>>>) -> Option<Vec<Cell>> {
+    let mut cells = parts.try_fold(Vec::new(), |mut cells, more| {
+        cells.extend(more?);
+        Some(cells)
+    })?;
+    cells.sort_unstable();
+    cells.dedup();
+    (cells.len() <= CELLS_MAX).then_some(cells)
 }
 
 impl Test {
@@ -200,27 +219,28 @@ impl Test {
             }
             Condition::HasTag(tag) => Some(Self::term(Term::Tag(tag))),
             Condition::Text(field, Comparator::Equal, text) => {
-                Some(Self::term(term_of(field, text)))
+                let (hash, bits) = hashed_text(field, text);
+                Some(Self::Term(hash, bits))
             }
             Condition::In { field, texts, numbers } => {
-                let small = SMALL_NUMBERS.into_iter().filter(|text| is_among(text, numbers));
-                let values = texts.iter().map(String::as_str).chain(small);
-                let listed = Self::AnyTerm(TermSet::of(values.map(|it| term_of(field, it))));
-                match field {
-                    _ if numbers.is_empty() => Some(listed),
-                    TextField::Property(key) => {
-                        Some(Self::Any(vec![listed, Self::term(Term::OtherNumber(key))]))
-                    }
-                    TextField::Alias | TextField::Creator => None,
+                let mut terms = Vec::from_iter(texts.iter().map(|text| hashed_text(field, text)));
+                for number in numbers {
+                    let TextField::Property(key) = field else { return None };
+                    terms.push(Term::Number(key, number).hashed());
                 }
+                let bits = TermSet::of(terms.iter().map(|term| term.1));
+                Some(Self::AnyTerm(terms.iter().map(|term| term.0).collect(), bits))
+            }
+            Condition::Number(TextField::Property(key), Comparator::Equal, number) => {
+                Some(Self::term(Term::Number(key, number)))
             }
             Condition::Number(TextField::Property(key), by, number) => {
                 let passes = |text: &&str| {
                     Decimal::parse(text).is_some_and(|it| by.accepts(it.compare(number)))
                 };
                 let small = SMALL_NUMBERS.into_iter().filter(passes);
-                let terms = small.map(|text| Term::Property(key, text));
-                Some(Self::Any(terms.chain([Term::OtherNumber(key)]).map(Self::term).collect()))
+                let tests = small.map(|text| Self::property(key, text));
+                Some(Self::Any(tests.chain([Self::term(Term::OtherNumber(key))]).collect()))
             }
             Condition::Time(TimeField::Create, by, time_ns) => Some(Self::Created(*by, *time_ns)),
             Condition::Time(TimeField::Update, by, time_ns) => Some(Self::Updated(*by, *time_ns)),
@@ -236,7 +256,27 @@ impl Test {
     }
 
     fn term(term: Term<'_>) -> Self {
-        Self::Terms(BloomFilter::of([term]))
+        let (hash, bits) = term.hashed();
+        Self::Term(hash, bits)
+    }
+
+    fn property(key: &str, value: &str) -> Self {
+        Self::term(Term::property(key, value, Decimal::parse(value).as_ref()))
+    }
+
+    fn cells(&self, of_term: &CellsOfTerm<'_>) -> Option<Vec<Cell>> {
+        match self {
+            Self::All(tests) => {
+                tests.iter().filter_map(|test| test.cells(of_term)).reduce(|mut cells, others| {
+                    cells.retain(|cell| others.binary_search(cell).is_ok());
+                    cells
+                })
+            }
+            Self::Any(tests) => union(tests.iter().map(|test| test.cells(of_term))),
+            Self::Term(hash, _) => of_term(*hash),
+            Self::AnyTerm(hashes, _) => union(hashes.iter().copied().map(of_term)),
+            Self::Created(..) | Self::Updated(..) => None,
+        }
     }
 
     fn all(mut tests: Vec<Self>) -> Option<Self> {
@@ -248,8 +288,8 @@ impl Test {
             Self::All(tests) => {
                 tests.iter().map(Self::required).fold(BloomFilter::default(), BloomFilter::union)
             }
-            Self::Terms(terms) => *terms,
-            Self::Any(_) | Self::AnyTerm(_) | Self::Created(..) | Self::Updated(..) => {
+            Self::Term(_, terms) => *terms,
+            Self::Any(_) | Self::AnyTerm(..) | Self::Created(..) | Self::Updated(..) => {
                 BloomFilter::default()
             }
         }
@@ -259,7 +299,7 @@ impl Test {
         let (by, time_ns, [low, high]) = match self {
             Self::All(tests) => return tests.iter().all(|test| test.may_pass_below(node)),
             Self::Any(tests) => return tests.iter().any(|test| test.may_pass_below(node)),
-            Self::Terms(..) | Self::AnyTerm(..) => return true,
+            Self::Term(..) | Self::AnyTerm(..) => return true,
             Self::Created(by, time_ns) => (*by, *time_ns, Totals::of(node).times.create),
             Self::Updated(by, time_ns) => (*by, *time_ns, Totals::of(node).times.update),
         };
@@ -274,8 +314,8 @@ impl Test {
         match self {
             Self::All(tests) => tests.iter().all(|test| test.may_pass(summary)),
             Self::Any(tests) => tests.iter().any(|test| test.may_pass(summary)),
-            Self::Terms(terms) => summary.terms.may_include(terms),
-            Self::AnyTerm(terms) => terms.may_meet(&summary.terms),
+            Self::Term(_, terms) => summary.terms.may_include(terms),
+            Self::AnyTerm(_, terms) => terms.may_meet(&summary.terms),
             Self::Created(by, time_ns) => by.accepts_time(summary.create_time, *time_ns),
             Self::Updated(by, time_ns) => by.accepts_time(summary.update_time, *time_ns),
         }
@@ -311,8 +351,7 @@ mod tests {
         let summaries = Vec::from_iter(values.map(|value| Summary::of(&with_priority(&value))));
         let texts = Vec::from_iter((0..100).map(|it| format!("'v{}'", it * 7)));
         let mixed = ["3", "'v1'", "4.0", "500"].map(str::to_owned);
-        // For a number, each of the 984 numbers above 15 is left to its row.
-        for (list, rows) in [(&texts[..], 100), (&texts[..1], 1), (&mixed[..], 3 + 984)] {
+        for (list, rows) in [(&texts[..], 100), (&texts[..1], 1), (&mixed[..], 4)] {
             let listed = prefilter(format!("properties.priority IN ({})", list.join(",")));
             let equal = |value| prefilter(format!("properties.priority = {value}"));
             let singles = Vec::from_iter(list.iter().map(equal));
@@ -325,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn summaries_decide_comparisons_of_small_numbers_and_leave_other_numbers_to_rows() {
+    fn summaries_decide_equality_and_comparisons_of_small_numbers_and_leave_the_rest_to_rows() {
         let others = ["16", "-1", "3.5", "04", "+4", "4.0", "4e0", ".5", "-0", "1000"];
         for sign in ["=", "!=", "<", "<=", ">", ">="] {
             for number in ["-1", "0", "3.5", "4", "4.0", "15", "16"] {
@@ -335,7 +374,7 @@ mod tests {
                 let prefilter = Prefilter::new(&filter, None);
                 for value in SMALL_NUMBERS.into_iter().chain(others).chain(["", "high", "4 "]) {
                     let anchor = with_priority(value);
-                    let expected = others.contains(&value) || filter.passes(&anchor);
+                    let expected = sign != "=" && others.contains(&value) || filter.passes(&anchor);
                     let may_pass = prefilter.may_pass(&Summary::of(&anchor));
                     assert_eq!(may_pass, expected, "{expression} of {value:?}");
                 }

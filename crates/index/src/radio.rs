@@ -51,7 +51,9 @@ impl RadioIndex {
             self.postings.remove(&posting(old));
         }
         if !tags.is_empty() {
-            tags.iter().for_each(|tag| self.postings.insert(&posting(tag)));
+            for tag in &tags {
+                self.postings.insert(&posting(tag));
+            }
             self.of.insert(key, tags);
         }
     }

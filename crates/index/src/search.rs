@@ -12,7 +12,9 @@ use anchorhold_localization::PositionError;
 use anchorhold_model::{Anchor, KeyRange, Space, Timestamp};
 use anchorhold_proto::convert::{FilterSpec, RegionSpec};
 
-use crate::{Rows, RowsError};
+use crate::prefilter::Prefilter;
+use crate::summaries::SummaryView;
+use crate::{ReplicaIndex, Rows, RowsError};
 
 /// A search for maps that reads so many rows in vain is a scan, and leaves the permits of resolves.
 const REJECTED_ROWS_MAX: usize = 256;
@@ -105,6 +107,13 @@ impl Sight {
 }
 
 impl Listing<'_> {
+    /// The summaries of the cells that may have its anchors; `None` while the index is being built.
+    fn summaries(&self, index: &ReplicaIndex, prefilter: &Prefilter) -> Option<SummaryView> {
+        Some(
+            index.summaries(self.filter)?.narrowed(self.ranges.first()?.start.account(), prefilter),
+        )
+    }
+
     /// Whether an anchor lies in the space and the region, and passes the filter.
     pub(crate) fn accepts(&self, anchor: &Anchor) -> bool {
         self.space.is_none_or(|space| space == anchor.pose.space())

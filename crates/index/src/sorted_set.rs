@@ -48,9 +48,10 @@ impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
         }
     }
 
-    /// Adds an item, in the place of an equal one.
-    pub(crate) fn insert(&mut self, item: &T) {
-        Arc::make_mut(&mut self.root).edit_leaf(item, |items, item| {
+    /// Adds an item, in the place of an equal one. Returns whether there was none.
+    pub(crate) fn insert(&mut self, item: &T) -> bool {
+        let mut is_new = false;
+        Arc::make_mut(&mut self.root).edit_leaf(item, &mut |items| {
             let at = match items.binary_search(item) {
                 Ok(at) => return items[at].clone_from(item),
                 Err(at) => at,
@@ -59,16 +60,18 @@ impl<T: Clone + Ord, S: Clone> SortedSet<T, S> {
                 items.reserve_exact(CAPACITY_STEP);
             }
             items.insert(at, item.clone());
+            is_new = true;
         });
         if ITEMS_MAX < self.root.items.len() {
             let first = self.root.items[0].clone();
             self.root = Node::shared(vec![first], vec![Arc::clone(&self.root)]);
             Arc::make_mut(&mut self.root).rebalance(0);
         }
+        is_new
     }
 
     pub(crate) fn remove(&mut self, item: &T) {
-        Arc::make_mut(&mut self.root).edit_leaf(item, |items, item| {
+        Arc::make_mut(&mut self.root).edit_leaf(item, &mut |items| {
             let Ok(at) = items.binary_search(item) else { return };
             items.remove(at);
             if items.len() + CAPACITY_STEP < items.capacity() {
@@ -111,10 +114,10 @@ impl<T, S> Node<T, S> {
 
 impl<T: Clone + Ord, S: Clone> Node<T, S> {
     /// Lets `edit` add an item to the leaf that it belongs in, or remove it from there.
-    fn edit_leaf(&mut self, item: &T, edit: fn(&mut Vec<T>, &T)) {
+    fn edit_leaf(&mut self, item: &T, edit: &mut impl FnMut(&mut Vec<T>)) {
         self.summary.take();
         if self.is_leaf() {
-            edit(&mut self.items, item);
+            edit(&mut self.items);
             return;
         }
         let at = self.items.binary_search(item).unwrap_or_else(|after| after.saturating_sub(1));
@@ -177,8 +180,7 @@ mod tests {
             for _ in 0..15_000 {
                 let item = random.random_range(0..8_000);
                 if random.random_bool(insert_share) {
-                    set.insert(&item);
-                    expected.insert(item);
+                    assert_eq!(set.insert(&item), expected.insert(item));
                 } else {
                     set.remove(&item);
                     expected.remove(&item);

@@ -5,18 +5,21 @@
 //! restricted ones that its own lists name.
 
 mod by_time;
+mod rebuild;
 
 use std::sync::Arc;
 
-use anchorhold_model::{AnchorId, KeyRange};
+use anchorhold_model::{AccountNumber, AnchorId, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
 
 pub(crate) use self::by_time::ByTime;
+pub use self::rebuild::{PostingsBuild, ScannedPostings};
+use crate::cell_postings::{self, CellPostings};
 use crate::lists::{IdPostings, Lists};
 use crate::prefilter::{Candidate, Prefilter};
 use crate::readers::Selection;
 use crate::sorted_set::SortedSet;
-use crate::summary::Summary;
+use crate::summary::{Summary, TermHash};
 use crate::totals::{Node, Totals};
 
 /// Summaries of each set or list that one batch tests, about.
@@ -28,7 +31,16 @@ pub(crate) struct Summaries {
     restricted: Tree,
 }
 
-type Tree = SortedSet<Summary, Arc<Totals>>;
+#[derive(Clone, Default)]
+struct Tree {
+    set: SortedSet<Summary, Arc<Totals>>,
+    anchors: usize,
+    postings: CellPostings,
+    /// While the postings are built anew: those of the anchors that were written since that began.
+    written: Option<CellPostings>,
+    /// In a view: the only keys that its query can find, ascending, if they are few.
+    narrowed: Option<Vec<KeyRange>>,
+}
 
 /// A node, and the keys from its first up to the first of the next node.
 #[derive(Clone, Copy)]
@@ -45,12 +57,13 @@ pub(crate) struct SummaryView {
 }
 
 impl Summaries {
-    pub(crate) fn insert(&mut self, summary: &Summary, is_public: bool) {
+    pub(crate) fn insert(&mut self, summary: &Summary, terms: &[TermHash], is_public: bool) {
         let Self { public, restricted } = self;
-        let (set, other) = if is_public { (public, restricted) } else { (restricted, public) };
-        set.insert(summary);
-        if other.get(summary).is_some() {
-            other.remove(summary);
+        let (tree, other) = if is_public { (public, restricted) } else { (restricted, public) };
+        other.remove(summary);
+        tree.anchors += usize::from(tree.set.insert(summary));
+        for postings in tree.written.iter_mut().chain([&mut tree.postings]) {
+            postings.insert(summary.id, terms);
         }
     }
 
@@ -66,11 +79,38 @@ impl Summaries {
     }
 }
 
+impl Tree {
+    fn remove(&mut self, key: &Summary) {
+        if self.set.get(key).is_some() {
+            self.set.remove(key);
+            self.anchors -= 1;
+        }
+    }
+
+    /// False only if no anchor below a node passes.
+    fn may_pass_below(&self, span: &Span<'_>, prefilter: &Prefilter) -> bool {
+        self.narrowed.as_ref().is_none_or(|keys| span.overlaps_any(keys))
+            && prefilter.may_pass_below(span.node)
+    }
+}
+
 impl SummaryView {
+    /// The same for one query, whose scans then skip the cells that lack its terms.
+    pub(crate) fn narrowed(mut self, account: AccountNumber, prefilter: &Prefilter) -> Self {
+        let Summaries { public, restricted } = &mut self.summaries;
+        for tree in self.lists.is_none().then_some(restricted).into_iter().chain([public]) {
+            let cells = prefilter.cells(&|term| tree.postings.cells(account, term));
+            tree.narrowed = cells
+                .zip(tree.postings.cells(account, rebuild::EVERY_TERM))
+                .map(|both| cell_postings::keys_of(account, &[both.0, both.1].concat()));
+        }
+        self
+    }
+
     /// The summary of an anchor that the viewer's part of the index has named.
     pub(crate) fn get(&self, id: AnchorId) -> Option<&Summary> {
         let key = Summary::key(id);
-        self.summaries.public.get(&key).or_else(|| self.summaries.restricted.get(&key))
+        self.summaries.public.set.get(&key).or_else(|| self.summaries.restricted.set.get(&key))
     }
 
     /// The candidates at the start of a range, in the order of ids. Shortens the range to the part
@@ -117,7 +157,8 @@ impl SummaryView {
         ids.retain(|id| range.contains_id(*id));
         ids.sort_unstable();
         ids.dedup();
-        let listed = ids.iter().filter_map(|id| self.summaries.restricted.get(&Summary::key(*id)));
+        let listed =
+            ids.iter().filter_map(|id| self.summaries.restricted.set.get(&Summary::key(*id)));
         prefilter.select(&Vec::from_iter(listed.copied()), range, found);
         // A list is named by a hash, so only the row proves that the token sees the anchor.
         found[before..].iter_mut().for_each(|it| it.is_certain = false);
@@ -134,7 +175,7 @@ fn select<'a>(
 ) {
     let (asked, mut tested) = (*range, 0);
     let enters =
-        |span: &Span<'a>| span.keys.overlaps(&asked) && prefilter.may_pass_below(span.node);
+        |span: &Span<'a>| span.keys.overlaps(&asked) && tree.may_pass_below(span, prefilter);
     let Some(root) = Span::root(tree) else { return };
     root.visit_leaves(&enters, &mut |leaf| {
         let summaries = &leaf.items[leaf.items.partition_point(|it| it.id.key() < asked.start)..];
@@ -157,8 +198,8 @@ fn select<'a>(
 impl<'a> Span<'a> {
     /// `None` if the tree is empty.
     fn root(tree: &'a Tree) -> Option<Self> {
-        let start = tree.root().items.first()?.id.key();
-        Some(Self { node: tree.root(), keys: KeyRange { start, end: None } })
+        let start = tree.set.root().items.first()?.id.key();
+        Some(Self { node: tree.set.root(), keys: KeyRange { start, end: None } })
     }
 
     fn children(self) -> impl Iterator<Item = Self> {

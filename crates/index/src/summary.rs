@@ -44,7 +44,9 @@ pub(crate) struct FixedPosition {
 /// A value that a filter can ask for by equality.
 #[derive(Hash)]
 pub(crate) enum Term<'a> {
+    /// With a value that is no number; see [`Term::property`].
     Property(&'a str, &'a str),
+    Number(&'a str, &'a Decimal),
     /// The property with this key is a number, but none of [`SMALL_NUMBERS`].
     OtherNumber(&'a str),
     Tag(&'a str),
@@ -54,7 +56,11 @@ pub(crate) enum Term<'a> {
     MapFormat(&'a str),
 }
 
-/// 256 bits, of which a term sets eight, or two. It never leaves its process, so the hash may change.
+/// It never leaves its process, so the hash may change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TermHash(pub(crate) u64);
+
+/// 256 bits, of which a term sets eight, or two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BloomFilter([u64; 4]);
 
@@ -68,19 +74,34 @@ pub(crate) struct TermSet(Vec<[[u128; 256]; 8]>);
 impl Summary {
     /// Summarizes an anchor.
     pub(crate) fn of(anchor: &Anchor) -> Self {
+        Self::with_terms(anchor).0
+    }
+
+    /// The same, and the terms that are in its Bloom filter.
+    pub(crate) fn with_terms(anchor: &Anchor) -> (Self, Vec<TermHash>) {
         let Anchor { id, create_time, update_time, .. } = *anchor;
-        let other_numbers = anchor.properties.iter().filter(|(_, value)| {
-            !SMALL_NUMBERS.contains(&value.as_str()) && Decimal::parse(value).is_some()
-        });
-        let terms = (anchor.properties.iter().map(|(key, value)| Term::Property(key, value)))
-            .chain(other_numbers.map(|(key, _)| Term::OtherNumber(key)))
-            .chain(anchor.tags.iter().map(|tag| Term::Tag(tag)))
+        let mut hashes = Vec::with_capacity(2 * anchor.properties.len() + anchor.tags.len() + 1);
+        let mut terms = BloomFilter::default();
+        let mut add = |term: Term<'_>| {
+            let (hash, bits) = term.hashed();
+            hashes.push(hash);
+            terms = terms.union(bits);
+        };
+        for (key, value) in &anchor.properties {
+            let number = Decimal::parse(value);
+            add(Term::property(key, value, number.as_ref()));
+            if number.is_some() && !SMALL_NUMBERS.contains(&value.as_str()) {
+                add(Term::OtherNumber(key));
+            }
+        }
+        (anchor.tags.iter().map(|tag| Term::Tag(tag)))
             .chain([Term::Creator(&anchor.creator)])
             .chain(anchor.alias.iter().map(|alias| Term::Alias(alias.as_str())))
             .chain(anchor.links.iter().map(|link| Term::Link(link.target)))
-            .chain(anchor.feature_map.iter().map(|map| Term::MapFormat(&map.format)));
-        let (position, terms) = (FixedPosition::of(&anchor.pose), BloomFilter::of(terms));
-        Self { id, create_time, update_time, position, terms }
+            .chain(anchor.feature_map.iter().map(|map| Term::MapFormat(&map.format)))
+            .for_each(add);
+        let position = FixedPosition::of(&anchor.pose);
+        (Self { id, create_time, update_time, position, terms }, hashes)
     }
 
     /// A value that equals the summary of this id, to find that in a set.
@@ -139,26 +160,32 @@ pub(crate) fn from_fixed(fixed: f64, bound: f64) -> f64 {
     (fixed + 0.5) / STEPS * (2.0 * bound) - bound
 }
 
-impl BloomFilter {
-    pub(crate) fn of<'a>(terms: impl IntoIterator<Item = Term<'a>>) -> Self {
-        let mut words = [0; 4];
-        for term in terms {
-            let mut hasher = DefaultHasher::new();
-            term.hash(&mut hasher);
-            let bytes = hasher.finish().to_le_bytes();
-            // These come on top of a property's own term, and must not crowd the filter.
-            let only_word =
-                matches!(term, Term::OtherNumber(_)).then_some(usize::from(bytes[0] / 64));
-            // One bit in each half of a word, so that a term's bits are distinct.
-            for (half, byte) in bytes.into_iter().enumerate() {
-                if only_word.is_none_or(|word| word == half / 2) {
-                    words[half / 2] |= 1 << (half % 2 * 32 + usize::from(byte % 32));
-                }
-            }
-        }
-        Self(words)
+impl<'a> Term<'a> {
+    /// `number` is what the value parses to. All spellings of a number are one term, so that a comparison
+    /// with `4711` looks up as little as one with `"4711"`, and finds `04711` too.
+    pub(crate) fn property(key: &'a str, value: &'a str, number: Option<&'a Decimal>) -> Self {
+        number.map_or(Self::Property(key, value), |number| Self::Number(key, number))
     }
 
+    /// Its hash, and the bits that it sets in a Bloom filter.
+    pub(crate) fn hashed(&self) -> (TermHash, BloomFilter) {
+        let (mut hasher, mut words) = (DefaultHasher::new(), [0; 4]);
+        self.hash(&mut hasher);
+        let hash = hasher.finish();
+        let bytes = hash.to_le_bytes();
+        // These come on top of a property's own term, and must not crowd the filter.
+        let only_word = matches!(self, Self::OtherNumber(_)).then_some(usize::from(bytes[0] / 64));
+        // One bit in each half of a word, so that a term's bits are distinct.
+        for (half, byte) in bytes.into_iter().enumerate() {
+            if only_word.is_none_or(|word| word == half / 2) {
+                words[half / 2] |= 1 << (half % 2 * 32 + usize::from(byte % 32));
+            }
+        }
+        (TermHash(hash), BloomFilter(words))
+    }
+}
+
+impl BloomFilter {
     pub(crate) fn union(self, other: Self) -> Self {
         Self([0, 1, 2, 3].map(|at| self.0[at] | other.0[at]))
     }
@@ -170,12 +197,12 @@ impl BloomFilter {
 }
 
 impl TermSet {
-    /// No term may be a [`Term::OtherNumber`], which sets fewer bits.
-    pub(crate) fn of<'a>(terms: impl IntoIterator<Item = Term<'a>>) -> Self {
+    /// Takes the bits of each term. None may be a [`Term::OtherNumber`], which sets fewer bits.
+    pub(crate) fn of(terms: impl IntoIterator<Item = BloomFilter>) -> Self {
         const { assert!(EXPRESSION_LIST_VALUES_MAX <= u128::BITS as usize) };
         let mut words = vec![[[0; 256]; 8]; 4];
         for (number, term) in terms.into_iter().enumerate() {
-            let bytes = BloomFilter::of([term]).0.map(u64::to_le_bytes);
+            let bytes = term.0.map(u64::to_le_bytes);
             for (table, &byte) in words.as_flattened_mut().iter_mut().zip(bytes.as_flattened()) {
                 table[usize::from(byte)] |= u128::from(byte != 0) << number;
             }

@@ -118,6 +118,7 @@ impl Listener for Indexes {
         for merge in merges {
             self.run_merge(&index, merge, None);
         }
+        self.drop_stale_postings(&index);
         if let Some(child) = &changes.child {
             self.split(&index, &changes.shard, child);
         }
@@ -262,6 +263,22 @@ impl Indexes {
             }
         };
         drop(self.offload.spawn(Box::new(work)));
+    }
+
+    /// Builds an index's postings anew in the background, if many of them are stale.
+    fn drop_stale_postings(&self, index: &Arc<ShardIndex>) {
+        let Some(build) = index.contents.lock().begin_postings() else { return };
+        let index = Arc::clone(index);
+        self.builds.push(Box::new(move || {
+            let source = index.source.get().and_then(Weak::upgrade).filter(|_| !index.has_ended());
+            let mut scanned = source.and_then(|source| {
+                let scanned = build.run(&|anchor, operation| scan(&*source, anchor, operation));
+                scanned
+                    .inspect_err(|error| tracing::error!(%error, "postings could not be built"))
+                    .ok()
+            });
+            index.contents.lock().finish_postings(scanned.as_mut());
+        }));
     }
 
     /// Whether an index can be searched horizontally. If not, that is prepared in the background.

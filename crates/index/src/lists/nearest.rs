@@ -71,7 +71,9 @@ struct Frontier<'a> {
 
 impl SpatialPostings {
     pub(super) fn insert(&mut self, anchor: &Arc<ListedAnchor>) {
-        postings_of(anchor).for_each(|posting| self.0.insert(&posting));
+        for posting in postings_of(anchor) {
+            self.0.insert(&posting);
+        }
     }
 
     pub(super) fn remove(&mut self, anchor: &Arc<ListedAnchor>) {

@@ -35,7 +35,7 @@ pub(super) fn of_listing<T>(
     look: impl FnOnce(CandidateScan<'_>) -> T,
 ) -> T {
     let (filter, prefilter) = (query.filter, &Prefilter::new(query.filter, query.region));
-    let summaries = index.and_then(|index| index.summaries(filter));
+    let summaries = index.and_then(|index| query.summaries(index, prefilter));
     let ranges = query.ranges.iter().map(|it| it.intersect(&owned)).collect();
     look(CandidateScan { rows, summaries: summaries.as_ref(), filter, prefilter, ranges, deadline })
 }

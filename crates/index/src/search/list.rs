@@ -74,7 +74,7 @@ pub fn visit_ids(
 enum RowSource<'a> {
     All,
     Postings(&'a ReplicaIndex),
-    Summaries(SummaryView, Box<Prefilter>),
+    Summaries(Box<SummaryView>, Box<Prefilter>),
 }
 
 impl<'a> RowSource<'a> {
@@ -86,9 +86,9 @@ impl<'a> RowSource<'a> {
         }
         let prefilter = Prefilter::new(filter, query.region);
         if prefilter.is_selective()
-            && let Some(summaries) = index.summaries(filter)
+            && let Some(summaries) = query.summaries(index, &prefilter)
         {
-            return Self::Summaries(summaries, Box::new(prefilter));
+            return Self::Summaries(Box::new(summaries), Box::new(prefilter));
         }
         let hides_many = filter.viewer.is_some() && stored < index.restricted() * RESTRICTED_ONE_IN;
         if hides_many { Self::Postings(index) } else { Self::All }
@@ -129,7 +129,7 @@ fn visit_range(
     let index = match source {
         RowSource::All => return Ok(rows.scan_anchors(range, visit)?),
         RowSource::Summaries(summaries, prefilter) => {
-            let (summaries, ranges) = (Some(summaries), [range].into());
+            let (summaries, ranges) = (Some(&**summaries), [range].into());
             let scan = CandidateScan { rows, summaries, filter, prefilter, ranges, deadline };
             return visit_candidates(scan, visit);
         }

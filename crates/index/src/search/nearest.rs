@@ -109,7 +109,7 @@ pub fn search(
     let (position, horizontal) = (query.position, query.horizontal.as_ref());
     let (filter, prefilter) = (query.filter, &Prefilter::new(query.filter, None));
     let summaries = prefilter.is_selective().then(|| index.summaries(filter)).flatten();
-    let (summaries, mut misses_left) = (summaries.as_ref(), MISSES_MAX + wanted);
+    let mut misses_left = MISSES_MAX + wanted;
     let mut neighbors = view.search(
         position,
         horizontal,
@@ -127,7 +127,11 @@ pub fn search(
                 failure = Some(NoAnswer::OutOfTime);
                 return false;
             }
-            if summaries.and_then(|it| it.get(id)).is_some_and(|it| !prefilter.may_pass(it)) {
+            if summaries
+                .as_ref()
+                .and_then(|it| it.get(id))
+                .is_some_and(|it| !prefilter.may_pass(it))
+            {
                 misses_left -= 1;
                 return false;
             }
@@ -149,7 +153,8 @@ pub fn search(
     }
     if misses_left == 0 {
         let space = KeyRange::of_space(query.keys.start.account(), query.space);
-        let ranges = [query.keys.intersect(&space)].into();
+        let summaries = summaries.map(|it| it.narrowed(space.start.account(), prefilter));
+        let (summaries, ranges) = (summaries.as_ref(), [query.keys.intersect(&space)].into());
         let scan = CandidateScan { rows, summaries, filter, prefilter, ranges, deadline };
         neighbors = nearest_candidates(scan, query, wanted, &mut read, &mut loaded)?;
     }

@@ -9,7 +9,7 @@ use std::collections::BinaryHeap;
 use anchorhold_model::{AnchorId, KeyRange};
 use anchorhold_proto::query::{Order, SortKey};
 
-use super::{Span, Summaries, SummaryView};
+use super::{Span, Summaries, SummaryView, Tree};
 use crate::prefilter::Prefilter;
 use crate::rank_queue::RankQueue;
 use crate::search::{NoAnswer, TimeLimit};
@@ -25,7 +25,7 @@ pub(crate) struct ByTime<'a> {
     queue: RankQueue,
     /// The nodes that are not opened yet: no later than their first candidate, and an index into `spans`.
     heap: BinaryHeap<Reverse<(SortKey, usize)>>,
-    spans: Vec<Span<'a>>,
+    spans: Vec<(&'a Tree, Span<'a>)>,
 }
 
 impl SummaryView {
@@ -51,8 +51,9 @@ impl<'a> ByTime<'a> {
         let mut by_time = Self { ranges, prefilter, order, after, queue, heap, spans };
         if let Some(SummaryView { summaries, lists }) = view {
             let restricted = lists.is_none().then_some(&summaries.restricted);
-            let roots = restricted.into_iter().chain([&summaries.public]).filter_map(Span::root);
-            roots.for_each(|root| by_time.push(root));
+            for tree in restricted.into_iter().chain([&summaries.public]) {
+                Span::root(tree).into_iter().for_each(|root| by_time.push(tree, root));
+            }
         }
         by_time
     }
@@ -66,7 +67,7 @@ impl<'a> ByTime<'a> {
             && self.queue.peek().is_none_or(|(rank, id)| best < SortKey { rank, key: id.key() })
         {
             self.heap.pop();
-            let span = self.spans[at];
+            let (tree, span) = self.spans[at];
             if span.node.is_leaf() {
                 let mut found = Vec::new();
                 for range in self.ranges.iter().filter(|range| range.overlaps(&span.keys)) {
@@ -74,7 +75,7 @@ impl<'a> ByTime<'a> {
                 }
                 self.queue.add_by_time(&found, self.order, self.after);
             }
-            span.children().for_each(|child| self.push(child));
+            span.children().for_each(|child| self.push(tree, child));
             if deadline.has_passed() {
                 return Err(NoAnswer::OutOfTime);
             }
@@ -82,8 +83,8 @@ impl<'a> ByTime<'a> {
         Ok(self.queue.pop())
     }
 
-    fn push(&mut self, span: Span<'a>) {
-        if !span.overlaps_any(self.ranges) || !self.prefilter.may_pass_below(span.node) {
+    fn push(&mut self, tree: &'a Tree, span: Span<'a>) {
+        if !span.overlaps_any(self.ranges) || !tree.may_pass_below(&span, self.prefilter) {
             return;
         }
         let TimeBounds { create, update } = Totals::of(span.node).times;
@@ -91,7 +92,7 @@ impl<'a> ByTime<'a> {
         if self.after.is_none_or(|after| after.rank <= one.max(other)) {
             let best = SortKey { rank: one.min(other), key: span.keys.start };
             self.heap.push(Reverse((best, self.spans.len())));
-            self.spans.push(span);
+            self.spans.push((tree, span));
         }
     }
 }

@@ -1,15 +1,16 @@
 //! What everyday questions cost among many anchors, in batches of summaries, nodes and rows.
 
 use std::cell::Cell;
+use std::sync::Arc;
 
 use anchorhold_localization::ForestConfig;
-use anchorhold_model::KeyRange;
+use anchorhold_model::{Anchor, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::query::{Expression, Order};
 
-use super::ACCOUNT;
 use super::notes::note;
 use super::world::World;
+use super::{ACCOUNT, anchor};
 use crate::prefilter::Prefilter;
 use crate::search::{Context, Listing, TimeLimit, ordered};
 
@@ -30,7 +31,7 @@ fn filter(expression: &str) -> FilterSpec {
 fn in_one_batch(world: &World, expression: &str) -> Option<usize> {
     let (filter, mut range) = (filter(expression), KeyRange::FULL);
     let prefilter = Prefilter::new(&filter, None);
-    let summaries = world.index.summaries(&filter).unwrap();
+    let summaries = world.index.summaries(&filter).unwrap().narrowed(ACCOUNT, &prefilter);
     let found = summaries.batch(&mut range, &prefilter, None);
     (range == KeyRange::FULL).then_some(found.len())
 }
@@ -66,4 +67,71 @@ fn a_range_of_time_and_the_first_of_an_order_skip_most_of_the_tree() {
         assert_eq!((page.unwrap().0.len(), world.read.take().len()), (20, 20));
         assert!(looks.0.get() < 15, "{text}: {} nodes", looks.0.get());
     }
+}
+
+#[test]
+fn a_rare_term_is_looked_for_in_its_cells_alone() {
+    let mut world = notes();
+    let mut padded = note(9_000, NOTES);
+    padded.properties.insert("asset".to_owned(), "04711".to_owned());
+    world.put(padded);
+    let hundred = Vec::from_iter((4_000..4_100).map(|it| it.to_string())).join(",");
+    for (expression, passing) in [
+        ("properties.site = 'S7'", 150),
+        ("properties.site = 'S7' AND tags:'note'", 150),
+        ("properties.site = 'S7' OR properties.site = 'S8'", 300),
+        ("properties.site IN ('S7', 'S8', 'nowhere')", 300),
+        ("properties.asset = 4711", 2),
+        (&format!("properties.asset IN ({hundred})"), 100),
+        ("creator = 'nobody'", 0),
+    ] {
+        let found = in_one_batch(&world, expression).expect(expression);
+        assert!((passing..passing + 10).contains(&found), "{expression}: {found}");
+    }
+    assert_eq!(in_one_batch(&world, "properties.site = 'S7' OR NOT tags:'note'"), None);
+}
+
+fn with_reading(item: u32, reading: u32) -> Anchor {
+    let properties = [("reading".to_owned(), reading.to_string())].into();
+    Anchor { properties, ..Arc::unwrap_or_clone(anchor(item, 48.0, None)) }
+}
+
+#[test]
+fn postings_stay_bounded_under_a_million_updates_and_shrink_with_deletes() {
+    let mut world = World::new(ForestConfig::default());
+    let postings = |world: &World| world.index.lock().summaries.postings();
+    (0..5_000).for_each(|item| world.put(with_reading(item, item)));
+    let mut updated = with_reading(0, 0);
+    for reading in 5_000..1_005_000 {
+        updated.properties.insert("reading".to_owned(), reading.to_string());
+        world.put(updated.clone());
+        // The updates in between overtake a build.
+        if reading % 500 == 0 {
+            assert!(postings(&world) < 3 * 5_000 + 2_100, "{} at {reading}", postings(&world));
+            world.run_work();
+        }
+    }
+    assert!((50..120).contains(&world.rebuilds), "{} builds", world.rebuilds);
+    for expression in ["properties.reading = 1004999", "properties.reading = 4999"] {
+        assert_eq!(in_one_batch(&world, expression), None, "the one cell is scanned");
+    }
+    for item in 0..5_000 {
+        world.write(with_reading(item, 0).id, None);
+        world.run_work();
+    }
+    assert!(postings(&world) <= 1_024);
+}
+
+/// A row changes before the index hears of it.
+#[test]
+fn an_anchor_whose_audience_changes_while_the_postings_are_built_is_still_found() {
+    let mut world = World::new(ForestConfig::default());
+    (0..2_000).for_each(|reading| world.put(with_reading(0, reading)));
+    let hidden = Anchor { audience: ["creator".to_owned()].into(), ..with_reading(1, 5_000) };
+    world.put(with_reading(1, 5_000));
+    world.run_work();
+    (2_000..4_000).for_each(|reading| world.put(with_reading(0, reading)));
+    world.rows.insert(hidden.id, hidden.into());
+    world.run_work();
+    assert_eq!((world.rebuilds, in_one_batch(&world, "properties.reading = 5000")), (2, Some(1)));
 }

@@ -31,7 +31,7 @@ fn a_summary_takes_at_most_120_bytes() {
         all.sort_unstable();
     }
     let (before, mut summaries) = (heap_bytes(), Summaries::default());
-    all.iter().for_each(|summary| summaries.insert(summary, true));
+    all.iter().for_each(|summary| summaries.insert(summary, &[], true));
     let bytes = (heap_bytes() - before) / u64::from(COUNT);
     println!("{order}: {bytes} B for each summary");
     assert!((70..=120).contains(&bytes));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anchorhold_localization::ForestConfig;
 use anchorhold_model::{Anchor, AnchorId, Key, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
-use anchorhold_proto::limits::{NEIGHBOURS_MAX, PROPERTY_KEY_BYTES_MAX, TILE_ZOOM_MAX};
+use anchorhold_proto::limits::{NEIGHBOURS_MAX, PROPERTY_KEY_BYTES_MAX, TAGS_MAX, TILE_ZOOM_MAX};
 use anchorhold_proto::query::{Grouping, Order};
 use rand::Rng as _;
 
@@ -44,6 +44,9 @@ impl Case {
             for _ in 0..if round == 0 { inserts } else { changes } {
                 case.change(round == 0);
             }
+            if case.draw.one_in(if inserts < 100 { 20 } else { 3 }) {
+                case.outdate_postings();
+            }
             if case.draw.one_in(6) {
                 case.world.restart();
             }
@@ -69,6 +72,18 @@ impl Case {
         }
         if self.draw.one_in(20) {
             self.world.run_work();
+        }
+    }
+
+    /// Updates one anchor until the postings are built anew, with other changes during the build.
+    fn outdate_postings(&mut self) {
+        let (mut anchor, rebuilds) = (self.draw.new_anchor(self.world.now()), self.world.rebuilds);
+        anchor.expire_time = None;
+        while self.world.rebuilds == rebuilds {
+            anchor.tags =
+                (0..TAGS_MAX).map(|_| self.draw.random.random::<u32>().to_string()).collect();
+            self.world.put(anchor.clone());
+            self.change(false);
         }
     }
 

@@ -11,7 +11,7 @@ use anchorhold_model::{
     Timestamp,
 };
 
-use crate::contents::{Contents, FrameMerge, Loaded};
+use crate::contents::{Contents, FrameMerge, Loaded, PostingsBuild};
 use crate::search::{Context, Sight, TimeLimit};
 use crate::{ReplicaIndex, Rows, RowsError};
 
@@ -23,6 +23,9 @@ pub(super) struct World {
     state: ShardState,
     config: ForestConfig,
     merges: Vec<FrameMerge>,
+    postings: Option<PostingsBuild>,
+    /// How often the postings were built anew.
+    pub(super) rebuilds: usize,
 }
 
 struct Never;
@@ -42,8 +45,17 @@ impl World {
     pub(super) fn new(config: ForestConfig) -> Self {
         let shard = ShardDescriptor::found(ShardId(1), KeyRange::FULL, ClassId(1), &[NodeId(1)]);
         let index = ReplicaIndex::new(Contents::building(config));
-        let (rows, read, merges) = Default::default();
-        let mut world = Self { rows, index, read, state: ShardState::new(shard), config, merges };
+        let (rows, read, merges, postings, rebuilds) = Default::default();
+        let mut world = Self {
+            rows,
+            index,
+            read,
+            state: ShardState::new(shard),
+            config,
+            merges,
+            postings,
+            rebuilds,
+        };
         world.restart();
         world
     }
@@ -54,6 +66,7 @@ impl World {
         self.index = ReplicaIndex::new(Contents::building(self.config));
         self.index.lock().finish_build(loaded, self.now());
         self.merges.clear();
+        self.postings = None;
     }
 
     /// Stores or deletes an anchor a millisecond later.
@@ -68,6 +81,7 @@ impl World {
         let (anchors, shard) = ([(id, anchor)].into(), self.state.clone());
         let changes = Changes { anchors, operations, feature_maps, claims, shard, child, absorbed };
         self.merges.extend(self.index.lock().absorb(&changes));
+        self.postings = self.postings.take().or_else(|| self.index.lock().begin_postings());
     }
 
     pub(super) fn put(&mut self, anchor: Anchor) {
@@ -78,6 +92,11 @@ impl World {
     pub(super) fn run_work(&mut self) {
         while let Some(FrameMerge { forest, job }) = self.merges.pop() {
             self.merges.extend(self.index.lock().install(forest, job.run()));
+        }
+        if let Some(build) = self.postings.take() {
+            let mut scanned = build.run(&|visit, _| self.scan_all(visit)).unwrap();
+            self.index.lock().finish_postings(Some(&mut scanned));
+            self.rebuilds += 1;
         }
     }
 

@@ -1,0 +1,101 @@
+//! For each term, the cells of ids in which a tree of summaries has it.
+//!
+//! A cell is about 600 m wide on Earth, and a whole local space. Its anchors are neighbors in the tree, so
+//! a query for a rare term tests only the leaves of a few cells.
+//!
+//! Summaries do not keep their terms, so a posting is never removed. A stale one only adds a cell, as a
+//! collision of hashes does. The postings are built anew from the rows once they have doubled.
+
+use anchorhold_model::{AccountNumber, AnchorId, HomeCell, KeyRange, Space};
+
+use crate::sorted_set::SortedSet;
+use crate::summary::TermHash;
+
+/// With more cells than this, scanning the whole tree costs little more.
+pub(crate) const CELLS_MAX: usize = 1_000;
+/// So few postings are never worth a build.
+const SPARE_POSTINGS: usize = 1_024;
+
+/// Odd on Earth: the high half of an S2 cell's id. Even in a local space: twice its number.
+pub(crate) type Cell = u32;
+
+#[derive(Clone, Default)]
+pub(crate) struct CellPostings {
+    /// 32 bits of a hash of the account and the term, and then the cell.
+    set: SortedSet<u64>,
+    len: usize,
+    /// How many postings and anchors the last build has found.
+    built: (usize, usize),
+}
+
+impl CellPostings {
+    pub(crate) fn insert(&mut self, id: AnchorId, terms: &[TermHash]) {
+        let cell = match id.home_cell() {
+            HomeCell::Earth(cell) => cell,
+            HomeCell::Local(space) => space << 1,
+            HomeCell::Reserved(_) => return,
+        };
+        terms
+            .iter()
+            .for_each(|term| self.add(first_posting(id.account(), *term) | u64::from(cell)));
+    }
+
+    fn add(&mut self, posting: u64) {
+        // Neighbors share most terms, and looking is cheaper than writing.
+        if self.set.get(&posting).is_none() {
+            self.set.insert(&posting);
+            self.len += 1;
+        }
+    }
+
+    pub(crate) fn append(&mut self, other: &Self) {
+        other.set.scan(&|_| false, &mut |posting| {
+            self.add(*posting);
+            true
+        });
+    }
+
+    /// The cells that may have a term, ascending; `None` if they are more than [`CELLS_MAX`].
+    pub(crate) fn cells(&self, account: AccountNumber, term: TermHash) -> Option<Vec<Cell>> {
+        let (first, mut cells) = (first_posting(account, term), Vec::new());
+        self.set.scan(&|posting| *posting < first, &mut |posting| {
+            let cell = Cell::try_from(posting - first).ok();
+            cells.extend(cell);
+            cell.is_some() && cells.len() <= CELLS_MAX
+        });
+        (cells.len() <= CELLS_MAX).then_some(cells)
+    }
+
+    /// Notes that none of them is stale, and that they are of so many anchors.
+    pub(crate) fn mark_built(&mut self, anchors: usize) {
+        self.built = (self.len, anchors);
+    }
+
+    /// Whether each anchor has twice as many as after the last build, and one more. Inserts alone seldom
+    /// bring that about. It takes about as many updates or deletes as there are rows to read.
+    pub(crate) fn have_doubled(&self, anchors: usize) -> bool {
+        let expected = self.built.0.saturating_mul(anchors) / self.built.1.max(1);
+        2 * expected + anchors + SPARE_POSTINGS < self.len
+    }
+
+    #[cfg(test)]
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+}
+
+/// An account has postings of its own, so that the time of its queries tells nothing about another.
+fn first_posting(account: AccountNumber, term: TermHash) -> u64 {
+    (term.0 ^ u64::from(account.0).wrapping_mul(0x9e37_79b9_7f4a_7c15)) >> 32 << 32
+}
+
+/// The keys of some cells, ascending and disjoint.
+pub(crate) fn keys_of(account: AccountNumber, cells: &[Cell]) -> Vec<KeyRange> {
+    let mut ranges = Vec::from_iter(cells.iter().filter_map(|&cell| match cell & 1 {
+        0 => Some(KeyRange::of_space(account, Space::Local(cell >> 1))),
+        _ => KeyRange::of_s2_cell(account, u64::from(cell) << 32),
+    }));
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup();
+    ranges
+}
