@@ -2,6 +2,8 @@
 //!
 //! Positions are added up as integers, so a mean does not depend on how the anchors are spread over shards.
 
+mod leaf_groups;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use anchorhold_proto::query::Grouping;
 use anchorhold_proto::v1;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::leaf_groups::GroupCache;
 use crate::prefilter::Candidate;
 use crate::summary::{FixedPosition, from_fixed};
 use crate::totals::{Node, Totals};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anchorhold_model::Timestamp;
 
+use crate::groups::GroupCache;
 use crate::sorted_set;
 use crate::summary::Summary;
 
@@ -18,6 +19,8 @@ pub(crate) struct Totals {
     pub(crate) sums: [u64; 2],
     /// Of a leaf only: the highest zoom at which it lies in one tile.
     pub(crate) zoom_max: u32,
+    /// Of a public leaf only.
+    pub(crate) groups: GroupCache,
 }
 
 /// The lowest and the highest of both times.
@@ -40,7 +43,12 @@ impl Totals {
                 sums = [sums[0] + u64::from(at.x), sums[1] + u64::from(at.y)];
                 differing |= (at.x ^ first.x) | (at.mercator_y ^ first.mercator_y);
             }
-            Arc::new(Self { times, sums, zoom_max: differing.leading_zeros() })
+            Arc::new(Self {
+                times,
+                sums,
+                zoom_max: differing.leading_zeros(),
+                groups: GroupCache::default(),
+            })
         })
     }
 }

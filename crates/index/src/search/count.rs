@@ -1,12 +1,15 @@
 //! Counts the anchors of one replica. Rows are read only where summaries cannot decide.
 
-use anchorhold_model::Key;
+use std::sync::Arc;
+
+use anchorhold_model::{Anchor, AnchorId, Key};
 use anchorhold_proto::query::Grouping;
 
 use super::candidates::{self, CandidateScan};
 use super::{Context, Listing, NoAnswer, Sight};
 use crate::prefilter::Candidate;
-use crate::{GroupCounts, ReplicaIndex};
+use crate::totals::{Node, Totals};
+use crate::{GroupCounts, ReplicaIndex, Rows, RowsError};
 
 /// The counts, and the first key that they do not cover. Without an index the rows are scanned.
 ///
@@ -29,20 +32,19 @@ fn count(
     sight: &mut Sight,
 ) -> Result<(GroupCounts, Option<Key>), NoAnswer> {
     let (mut counts, stop_by) = (GroupCounts::default(), scan.deadline.three_quarters());
-    let mut leaves = Vec::new();
-    while let Some(mut batch) = scan.next_batch_with(Some(&mut leaves))? {
-        counts.add_leaves(grouping, &leaves, &mut batch);
-        leaves.clear();
-        if grouping.needs_rows() {
-            batch.iter_mut().for_each(|it| it.is_certain = false);
-        }
-        let mut rows = scan.rows.anchors(&Candidate::uncertain_ids(&batch))?;
-        for row in &mut rows {
-            row.take_if(|anchor| !query.accepts(anchor) || !sight.sees(anchor));
-        }
-        if let Some(next) = counts.add(grouping, &batch, &rows) {
+    let (mut counter, mut leaves) =
+        (Counter { rows: scan.rows, query, grouping, sight }, Vec::new());
+    while let Some(batch) = scan.next_batch_with(Some(&mut leaves))? {
+        // The groups of leaves do not tell at which anchor a page is full. Only that batch needs rows.
+        let is_added = grouping.needs_rows()
+            && !leaves.is_empty()
+            && counter
+                .by_groups_of_leaves(&leaves, batch.clone())?
+                .is_some_and(|part| counts.merge(part));
+        if !is_added && let Some(next) = counter.add(&mut counts, &leaves, batch)? {
             return Ok((counts, Some(next.key())));
         }
+        leaves.clear();
         if stop_by.has_passed()
             && let Some(next) = scan.stopping_point()?
         {
@@ -50,4 +52,66 @@ fn count(
         }
     }
     Ok((counts, None))
+}
+
+/// Counts one batch at a time: some whole public leaves, and single candidates.
+struct Counter<'a> {
+    rows: &'a dyn Rows,
+    query: &'a Listing<'a>,
+    grouping: &'a Grouping,
+    sight: &'a mut Sight,
+}
+
+impl Counter<'_> {
+    /// Returns the first anchor for whose group there is no room, and stops before it.
+    fn add(
+        &mut self,
+        counts: &mut GroupCounts,
+        leaves: &[&Node],
+        mut batch: Vec<Candidate>,
+    ) -> Result<Option<AnchorId>, RowsError> {
+        counts.add_leaves(self.grouping, leaves, &mut batch);
+        if self.grouping.needs_rows() {
+            batch.iter_mut().for_each(|it| it.is_certain = false);
+        }
+        let rows = self.passing_rows(&Candidate::uncertain_ids(&batch))?;
+        Ok(counts.add(self.grouping, &batch, &rows))
+    }
+
+    /// The counts of a batch alone. `None` if they do not fit a page, or a write has overtaken a leaf.
+    fn by_groups_of_leaves(
+        &mut self,
+        leaves: &[&Node],
+        batch: Vec<Candidate>,
+    ) -> Result<Option<GroupCounts>, RowsError> {
+        let mut counts = GroupCounts::default();
+        if self.add(&mut counts, &[], batch)?.is_some() {
+            return Ok(None);
+        }
+        for leaf in leaves {
+            let cache = &Totals::of(leaf).groups;
+            let groups = match cache.get(self.grouping) {
+                Some(groups) => groups,
+                None => {
+                    let rows =
+                        self.passing_rows(&Vec::from_iter(leaf.items.iter().map(|it| it.id)))?;
+                    // Other viewers will count these too.
+                    let public =
+                        rows.into_iter().map(|row| row.filter(|it| it.audience.is_empty()));
+                    let Some(rows) = public.collect::<Option<Vec<_>>>() else { return Ok(None) };
+                    cache.fill(self.grouping, &rows)
+                }
+            };
+            counts.add_groups(&groups, leaf.items[leaf.items.len() - 1].id);
+        }
+        Ok(Some(counts))
+    }
+
+    fn passing_rows(&mut self, ids: &[AnchorId]) -> Result<Vec<Option<Arc<Anchor>>>, RowsError> {
+        let mut rows = self.rows.anchors(ids)?;
+        for row in &mut rows {
+            row.take_if(|anchor| !self.query.accepts(anchor) || !self.sight.sees(anchor));
+        }
+        Ok(rows)
+    }
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use anchorhold_localization::ForestConfig;
 use anchorhold_model::{Anchor, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
-use anchorhold_proto::query::{Expression, Order};
+use anchorhold_proto::query::{Expression, Grouping, Order};
 
 use super::notes::note;
 use super::world::World;
 use super::{ACCOUNT, anchor};
 use crate::prefilter::Prefilter;
-use crate::search::{Context, Listing, TimeLimit, ordered};
+use crate::search::{Context, Listing, TimeLimit, count, ordered};
 
 const NOTES: u32 = 15_000;
 
@@ -134,4 +134,30 @@ fn an_anchor_whose_audience_changes_while_the_postings_are_built_is_still_found(
     world.rows.insert(hidden.id, hidden.into());
     world.run_work();
     assert_eq!((world.rebuilds, in_one_batch(&world, "properties.reading = 5000")), (2, Some(1)));
+}
+
+#[test]
+fn a_repeated_count_reads_only_the_rows_of_changed_leaves_and_ends_its_page_where_a_scan_does() {
+    let mut world = notes();
+    let page = |world: &World, key: &str, is_indexed: bool| {
+        let (ranges, filter) = (&[KeyRange::of_account(ACCOUNT)], &FilterSpec::default());
+        let query = Listing { ranges, space: None, region: None, filter, limit: 0 };
+        let (index, grouping) =
+            (is_indexed.then_some(&world.index), Grouping::Property(key.to_owned()));
+        let (counts, next) =
+            count::page(world.context(), index, &query, &grouping, &mut world.sight()).unwrap();
+        ((next, counts.last(), counts.into_wire()), world.read.take().len())
+    };
+    for rows in [NOTES as usize, 0] {
+        for key in ["site", "floor"] {
+            assert_eq!(page(&world, key, true), (page(&world, key, false).0, rows), "{key}");
+        }
+    }
+    let mut moved = note(7, NOTES);
+    moved.properties.insert("site".to_owned(), "elsewhere".to_owned());
+    world.put(moved);
+    let (counts, rows) = page(&world, "site", true);
+    assert!(counts == page(&world, "site", false).0 && (1..=64).contains(&rows), "{rows} rows");
+    let by_scan = page(&world, "asset", false).0;
+    assert!(by_scan.0.is_some() && (0..2).all(|_| page(&world, "asset", true).0 == by_scan));
 }
