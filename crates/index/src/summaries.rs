@@ -9,7 +9,7 @@ mod rebuild;
 
 use std::sync::Arc;
 
-use anchorhold_model::{AccountNumber, AnchorId, KeyRange};
+use anchorhold_model::{AccountNumber, AnchorId, Key, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
 
 pub(crate) use self::by_time::ByTime;
@@ -177,7 +177,7 @@ fn select<'a>(
     let enters =
         |span: &Span<'a>| span.keys.overlaps(&asked) && tree.may_pass_below(span, prefilter);
     let Some(root) = Span::root(tree) else { return };
-    root.visit_leaves(&enters, &mut |leaf| {
+    root.visit_leaves(asked.start, &enters, &mut |leaf| {
         let summaries = &leaf.items[leaf.items.partition_point(|it| it.id.key() < asked.start)..];
         let Some(first) = summaries.first().filter(|it| asked.contains_id(it.id)) else {
             return true;
@@ -202,11 +202,13 @@ impl<'a> Span<'a> {
         Some(Self { node: tree.set.root(), keys: KeyRange { start, end: None } })
     }
 
-    fn children(self) -> impl Iterator<Item = Self> {
-        let first_of = move |at: usize| self.node.items.get(at).map(|it| it.id.key());
-        self.node.children.iter().enumerate().filter_map(move |(at, node)| {
-            let keys = KeyRange { start: first_of(at)?, end: first_of(at + 1).or(self.keys.end) };
-            Some(Self { node, keys })
+    /// Its children from the one that a key belongs in.
+    fn children(self, start: Key) -> impl Iterator<Item = Self> {
+        let Node { items, children, .. } = self.node;
+        let first = items.partition_point(|it| it.id.key() <= start).saturating_sub(1);
+        children.iter().enumerate().skip(first).map(move |(at, node)| {
+            let end = items.get(at + 1).map(|it| it.id.key()).or(self.keys.end);
+            Self { node, keys: KeyRange { start: items[at].id.key(), end } }
         })
     }
 
@@ -219,12 +221,16 @@ impl<'a> Span<'a> {
     /// Visits the leaves below the nodes that it `enters`, ascending, until `visit` returns false.
     fn visit_leaves(
         self,
+        start: Key,
         enters: &impl Fn(&Self) -> bool,
         visit: &mut impl FnMut(&'a Node) -> bool,
     ) -> bool {
         match self.node.is_leaf() {
             true => visit(self.node),
-            false => self.children().filter(enters).all(|child| child.visit_leaves(enters, visit)),
+            false => self
+                .children(start)
+                .filter(enters)
+                .all(|child| child.visit_leaves(start, enters, visit)),
         }
     }
 }

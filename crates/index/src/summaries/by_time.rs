@@ -75,7 +75,7 @@ impl<'a> ByTime<'a> {
                 }
                 self.queue.add_by_time(&found, self.order, self.after);
             }
-            span.children().for_each(|child| self.push(tree, child));
+            span.children(span.keys.start).for_each(|child| self.push(tree, child));
             if deadline.has_passed() {
                 return Err(NoAnswer::OutOfTime);
             }
