@@ -194,7 +194,7 @@ def measure(cluster: Demo, postgis: PostGis, anchors: int, rounds: int) -> Api:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     add_binary_option(parser)
-    parser.add_argument("--anchors", type=int, nargs="+", default=[30_000, 300_000])
+    parser.add_argument("--anchors", type=int, nargs="+", default=[100_000, 1_000_000])
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
     if min(options.anchors) < 3_000 or options.rounds < 1:

@@ -168,6 +168,12 @@ def listings(api: Api, notes: list[Note], since: str) -> list[Task]:
             filter={"tags_all": ["batch-7"]},
         ),
         task(
+            "an unquoted number",
+            "asset = 2711",
+            lambda it: it.asset == 2711,
+            filter={"expression": "properties.asset = 2711"},
+        ),
+        task(
             "open tickets above a priority",
             """properties @> '{"status": "open"}' and (properties->>'priority')::int > 3""",
             lambda it: it.properties["status"] == "open" and int(it.properties["priority"]) > 3,
