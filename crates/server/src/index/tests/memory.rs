@@ -104,7 +104,8 @@ fn heap_bytes() -> u64 {
 fn measure(kind: String) {
     let mut bench = Bench::new();
     bench.indexes.config = ForestConfig::default();
-    let (_records, index) = horizontal::open(&bench, &[]);
+    // Without records to scan, the index keeps every posting.
+    let (_, index) = horizontal::open(&bench, &[]);
     bench.run_work();
     assert!(bench.indexes.request_projections(&index));
     let source = Generated { kind, state: bench.state.clone() };
