@@ -127,6 +127,10 @@ async fn a_scan_without_time_makes_progress_and_never_stops_at_a_hidden_anchor()
         anchor.tags.push("rare".to_owned());
         anchor.properties.insert("name".to_owned(), "Heathrow".to_owned());
     }
+    // Both sides are in every cell, so a scan for both tests every summary and finds no candidate.
+    for (at, anchor) in anchors.iter_mut().enumerate() {
+        anchor.properties.insert(["left", "right"][at / 2 % 2].to_owned(), "yes".to_owned());
+    }
     let mut public = create(&cluster, &key, anchors).await;
     public.retain(|anchor| anchor.audience.is_empty());
     // This waits for the index.
@@ -136,7 +140,7 @@ async fn a_scan_without_time_makes_progress_and_never_stops_at_a_hidden_anchor()
     let shard = core.host.replicas()[0].state().descriptor.clone();
     for (expression, is_count, expected) in [
         ("tags:'rare'", false, 5),
-        ("tags:'none'", false, 0),
+        ("properties.left = 'yes' AND properties.right = 'yes'", false, 0),
         ("tags:*", false, 5),
         ("properties.name:'heath'", false, 5),
         ("properties.name:'heath'", true, 5),
