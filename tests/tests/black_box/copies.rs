@@ -90,6 +90,22 @@ impl Site {
         .await;
     }
 
+    /// Waits until a node that is back at an earlier address has noted that the catalog's quorum knows
+    /// of that. Its own replica may show the address sooner, if a crash has set it back.
+    async fn confirmed(&self, node: &NodeState) {
+        until("the directory has noted that the catalog's quorum knows of the move", || async {
+            let text = fs::read_to_string(node.data_dir.join("peers")).unwrap();
+            let peers: Vec<(u64, String)> =
+                serde_json::from_str(text.lines().next().unwrap()).unwrap();
+            let (catalog, history) = peers.split_at(self.nodes.len());
+            let address = node.peer_address.to_string();
+            let counts =
+                [catalog, history].map(|it| it.iter().filter(|it| it.1 == address).count());
+            if counts == [1, 1] { Ok(()) } else { Err(text) }
+        })
+        .await;
+    }
+
     /// Starts a node, and waits until it serves at its address.
     async fn serve(&self, node: &NodeState) -> Machine {
         let machine = self.run(node);
@@ -168,15 +184,12 @@ async fn an_outdated_directory_is_refused_after_its_node_has_returned_to_an_earl
     let peer_address = site.nodes[2].peer_address;
     let back = NodeState { peer_address, ..there.copy_as("back").unwrap() };
     let running = site.serve(&back).await;
-    until("the directory has noted that the catalog's quorum knows of the move", || async {
-        let text = fs::read_to_string(back.data_dir.join("peers")).unwrap();
-        // Once for the catalog, and once in the directory's history.
-        if text.matches(&format!("\"{peer_address}\"")).count() == 2 { Ok(()) } else { Err(text) }
-    })
-    .await;
+    site.confirmed(&back).await;
     drop(running);
     let again = NodeState { peer_address: there.peer_address, ..back.copy_as("again").unwrap() };
-    drop(site.serve(&again).await);
+    let running = site.serve(&again).await;
+    site.confirmed(&again).await;
+    drop(running);
     site.refused(&back, &again).await;
 }
 

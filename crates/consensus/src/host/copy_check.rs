@@ -68,11 +68,13 @@ impl AddressHistory {
         // The catalog does not go back to what was before the first entry, which it has had.
         let since = own.iter().skip(1).position(|address| *address == own[0]);
         let expected = own.iter().skip(since.map_or(0, |index| index + 1)).cloned();
+        let has_settled = !former.is_empty() && own.first() == Some(&start.node.peer_address);
+        // A crash may have set its replica of the catalog back to an address that it has left for good.
+        let registered = registered.filter(|it| !(has_settled && former.contains(it)));
         let expected = expected.chain(registered).chain([start.node.peer_address.clone()]);
         let is_complete = AtomicBool::new(!own.is_empty());
         let started = registry.parts().seams.clock.monotonic();
         let has_run = 1 < own.len();
-        let has_settled = !former.is_empty() && own.first() == Some(&start.node.peer_address);
         Self { former, expected: expected.collect(), is_complete, has_run, has_settled, started }
     }
 }
