@@ -71,11 +71,12 @@ impl CellPostings {
         self.built = (self.len, anchors);
     }
 
-    /// Whether each anchor has twice as many as after the last build, and one more. Inserts alone seldom
-    /// bring that about. It takes about as many updates or deletes as there are rows to read.
-    pub(crate) fn have_doubled(&self, anchors: usize) -> bool {
-        let expected = self.built.0.saturating_mul(anchors) / self.built.1.max(1);
-        2 * expected + anchors + SPARE_POSTINGS < self.len
+    /// Whether they are twice as many as the last build found, or its share of those after deletes, and one more
+    /// for each of the shard's `records`. A build reads all records, so each write pays for about one.
+    pub(crate) fn have_doubled(&self, anchors: usize, records: usize) -> bool {
+        // A few early anchors say nothing about the terms of later ones.
+        let expected = self.built.0.saturating_mul(anchors.min(self.built.1)) / self.built.1.max(1);
+        2 * expected + records + SPARE_POSTINGS < self.len
     }
 
     #[cfg(test)]
@@ -98,4 +99,24 @@ pub(crate) fn keys_of(account: AccountNumber, cells: &[Cell]) -> Vec<KeyRange> {
     ranges.sort_unstable_by_key(|range| range.start);
     ranges.dedup();
     ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn postings(len: usize, built: (usize, usize)) -> CellPostings {
+        CellPostings { len, built, ..CellPostings::default() }
+    }
+
+    #[test]
+    fn a_small_tree_is_not_built_before_it_has_a_stale_posting_for_each_record_of_the_shard() {
+        let is_due = |len| postings(len, (1, 1)).have_doubled(1, 100_000);
+        assert_eq!([is_due(100_000), is_due(102_000)], [false, true]);
+    }
+
+    #[test]
+    fn one_early_anchor_with_many_terms_does_not_raise_the_bound_of_all_later_ones() {
+        assert!(postings(200_000, (129, 1)).have_doubled(100_000, 100_000));
+    }
 }

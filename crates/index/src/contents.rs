@@ -237,7 +237,7 @@ impl Contents {
 
     /// A build that drops the stale postings, if they are many and it has not begun before.
     pub fn begin_postings(&mut self) -> Option<PostingsBuild> {
-        self.summaries.begin_postings()
+        self.summaries.begin_postings(self.operations.len())
     }
 
     /// Ends that build; `None` if it has failed. `scanned` gets the old postings, to free them off the lock.

@@ -16,6 +16,9 @@ use crate::summary::{
 };
 use crate::totals::{Node, Totals};
 
+/// A list with more values is tested by a table of 128 KiB. A filter gets one, for its first such list.
+const SHORT_LIST_VALUES_MAX: usize = 8;
+
 /// The part of a query that summaries can answer.
 pub(crate) struct Prefilter {
     /// `None` if summaries know nothing of the filter's conditions.
@@ -67,7 +70,7 @@ impl Prefilter {
         let tags = Vec::from_iter(filter.tags_any.iter().map(|tag| Test::term(Term::Tag(tag))));
         let tests = (properties.chain(terms.map(Test::term)))
             .chain((!tags.is_empty()).then_some(Test::Any(tags)))
-            .chain(filter.expression.as_ref().and_then(|it| Test::of(it.condition())));
+            .chain(filter.expression.as_ref().and_then(|it| Test::of(it.condition(), &mut false)));
         let test = Test::all(tests.collect());
         let bounds = region.as_ref().map(bounds_of).unwrap_or_default();
         let required = test.as_ref().map(Test::required).unwrap_or_default();
@@ -211,11 +214,13 @@ fn union(mut parts: impl Iterator<Item = Option<Vec<Cell>>>) -> Option<Vec<Cell>
 
 impl Test {
     /// What follows from a condition for a summary; `None` if nothing does.
-    fn of(condition: &Condition) -> Option<Self> {
+    fn of(condition: &Condition, has_table: &mut bool) -> Option<Self> {
         match condition {
-            Condition::And(parts) => Self::all(parts.iter().filter_map(Self::of).collect()),
+            Condition::And(parts) => {
+                Self::all(parts.iter().filter_map(|it| Self::of(it, has_table)).collect())
+            }
             Condition::Or(parts) => {
-                parts.iter().map(Self::of).collect::<Option<_>>().map(Self::Any)
+                parts.iter().map(|it| Self::of(it, has_table)).collect::<Option<_>>().map(Self::Any)
             }
             Condition::HasTag(tag) => Some(Self::term(Term::Tag(tag))),
             Condition::Text(field, Comparator::Equal, text) => {
@@ -227,6 +232,10 @@ impl Test {
                 for number in numbers {
                     let TextField::Property(key) = field else { return None };
                     terms.push(Term::Number(key, number).hashed());
+                }
+                if terms.len() <= SHORT_LIST_VALUES_MAX || std::mem::replace(has_table, true) {
+                    let tests = terms.into_iter().map(|(hash, bits)| Self::Term(hash, bits));
+                    return Some(Self::Any(tests.collect()));
                 }
                 let bits = TermSet::of(terms.iter().map(|term| term.1));
                 Some(Self::AnyTerm(terms.iter().map(|term| term.0).collect(), bits))
@@ -361,6 +370,18 @@ mod tests {
             let left = summaries.iter().filter(|it| listed.may_pass(it)).count();
             assert!((rows..=rows + rows / 20).contains(&left), "{left} rows for {list:?}");
         }
+    }
+
+    #[test]
+    fn a_filter_builds_one_table_at_most_and_none_for_short_lists() {
+        let tables = |list: &str| {
+            let expression = vec![format!("properties.a IN ({list})"); 32].join(" OR ");
+            let wire = v1::Filter { expression, ..Default::default() };
+            let prefilter = Prefilter::new(&FilterSpec::from_wire(Some(wire)).unwrap(), None);
+            let Some(Test::Any(tests)) = prefilter.test else { panic!("no alternatives") };
+            tests.iter().filter(|test| matches!(test, Test::AnyTerm(..))).count()
+        };
+        assert_eq!([tables("1,2,3,4,5,6,7,8"), tables("1,2,3,4,5,6,7,8,9")], [0, 1]);
     }
 
     #[test]

@@ -47,6 +47,9 @@ pub enum NoAnswer {
     /// Rows have changed since the index was searched. A search with more to spare may succeed.
     #[error("the nearest anchors keep moving")]
     Moved,
+    /// The index must be built first, as after a start.
+    #[error("the index is being built")]
+    NoIndex,
     /// The projections must be built first.
     #[error("the index for horizontal searches is being built")]
     NoProjections,

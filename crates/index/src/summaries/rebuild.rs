@@ -24,11 +24,13 @@ impl Summaries {
         }
     }
 
-    /// Begins a build if the postings have doubled, and none is under way.
-    pub(crate) fn begin_postings(&mut self) -> Option<PostingsBuild> {
+    /// Begins a build if the postings have doubled, and none is under way. Its scan also meets the shard's
+    /// dedup entries, of which there are so many `operations`.
+    pub(crate) fn begin_postings(&mut self, operations: usize) -> Option<PostingsBuild> {
         let trees = [&self.public, &self.restricted];
+        let records = self.public.anchors + self.restricted.anchors + operations;
         if self.public.written.is_some()
-            || !trees.iter().any(|it| it.postings.have_doubled(it.anchors))
+            || !trees.iter().any(|it| it.postings.have_doubled(it.anchors, records))
         {
             return None;
         }

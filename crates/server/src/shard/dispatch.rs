@@ -187,7 +187,9 @@ impl<'a> Dispatch<'a> {
                     }
                 }
                 ShardError::Unreachable => self.pass_over(node),
-                ShardError::NoLeader | ShardError::Behind if !deadline.has_passed() => {
+                ShardError::NoLeader | ShardError::Behind | ShardError::SearchGaveUp { .. }
+                    if !deadline.has_passed() =>
+                {
                     // It had time enough. The next read would wait there as well.
                     core.lagging.begin(shard.shard_id, node, request, core.clock.monotonic());
                 }

@@ -116,11 +116,12 @@ impl Steps<'_> {
         by: &Deadline,
     ) -> Result<Option<Arc<ShardIndex>>, ShardError> {
         let Preparation { core, replica, .. } = self.preparation;
-        let index = core.indexes.shard(replica.shard_id()).ok_or(ShardError::Behind)?;
+        let index = core.indexes.shard(replica.shard_id());
+        let index = index.ok_or_else(|| gave_up(core, NoAnswer::NoIndex))?;
         let build_wait = || by.remaining().min(INDEX_BUILD_WAIT);
         let wait = if index.is_ready() { by.remaining() } else { build_wait() };
         let failure = if !index.reach(state.revision, state.shard_time, wait).await {
-            ShardError::Behind
+            if index.is_ready() { ShardError::Behind } else { gave_up(core, NoAnswer::NoIndex) }
         } else if self.search.horizontal.is_some()
             && !core.indexes.reach_projections(&index, build_wait()).await
         {

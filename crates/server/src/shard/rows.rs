@@ -50,7 +50,8 @@ impl TimeLimit for Deadline {
 
 /// Why a search for the nearest anchors has ended without them, as far as every peer can read it.
 pub(super) fn gave_up(core: &Core, why: NoAnswer) -> ShardError {
-    let may_succeed_later = matches!(why, NoAnswer::Moved | NoAnswer::NoProjections);
+    let may_succeed_later =
+        matches!(why, NoAnswer::Moved | NoAnswer::NoIndex | NoAnswer::NoProjections);
     if may_succeed_later && core.host.protocol().has_format(FORMAT_9) {
         return ShardError::SearchGaveUp { reason: why.to_string() };
     }
@@ -63,7 +64,7 @@ impl From<NoAnswer> for ShardError {
             NoAnswer::IsScan => Self::Busy,
             NoAnswer::OutOfTime => Self::TimeUp,
             NoAnswer::Position(_) => Self::Misunderstood { reason: why.to_string() },
-            NoAnswer::Moved | NoAnswer::NoProjections | NoAnswer::Rows(_) => {
+            NoAnswer::Moved | NoAnswer::NoIndex | NoAnswer::NoProjections | NoAnswer::Rows(_) => {
                 Self::Failed { reason: why.to_string() }
             }
         }
