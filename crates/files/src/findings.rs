@@ -50,6 +50,7 @@ pub(crate) enum Event {
     /// Tags that are `{}`, and are read as an empty list.
     EmptyBraces,
     BracesInExport,
+    OneInBraces,
     OneTag,
     Renamed,
     OwnValue,
@@ -270,6 +271,10 @@ impl Findings {
             Event::BracesInExport => format!(
                 "tags in braces are read as the export's own text in {rows}; if they are an array \
                  of PostgreSQL, write it with to_json(tags)"
+            ),
+            Event::OneInBraces => format!(
+                "one tag in braces is read as an array of PostgreSQL, without them, in {rows}; to \
+                 keep them, write the tags as a JSON list"
             ),
             Event::OneTag => format!(
                 "tags has commas or bars in {rows}, and is read as one tag; put `;` between several"

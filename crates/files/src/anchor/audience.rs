@@ -26,7 +26,12 @@ pub(super) fn is_meant(value: &Value<'_>) -> bool {
 pub(super) fn read(value: &Value<'_>, is_export: bool) -> Result<Vec<String>, Fault> {
     let text = value.as_str().trim();
     let typed = || checked(value, split(text), false);
-    match (list::items_of_program(value), sql_list::items(text)) {
+    let of_database = sql_list::items(text);
+    let is_empty = of_database.as_ref().is_some_and(|it| it.iter().all(String::is_empty));
+    if is_empty && text.to_ascii_uppercase().contains("NULL") {
+        return Err(Fault::row(format!("the audience {} has only NULL", quoted(text))));
+    }
+    match (list::items_of_program(value), of_database) {
         (Ok(Some(entries)), _) => checked(value, entries, is_export),
         (Ok(None), None) => typed(),
         (Err(fault), None) => Err(fault),

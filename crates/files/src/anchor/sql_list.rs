@@ -7,7 +7,7 @@
 //!
 //! In quotes, a backslash makes the next character plain text. A bare `NULL` is no item.
 
-/// What Python writes without quotes among its strings.
+/// What Python writes without quotes among its strings. A list with both is in doubt.
 const PYTHON_WORDS: [&str; 3] = ["...", "None", "nan"];
 
 /// The items of such a list, or `None` if the text is none.
@@ -15,13 +15,12 @@ pub(super) fn items(text: &str) -> Option<Vec<String>> {
     let (brackets, quote) =
         if text.starts_with('{') { (['{', '}'], '"') } else { (['[', ']'], '\'') };
     let mut rest = text.strip_prefix(brackets[0])?.strip_suffix(brackets[1])?.trim_ascii();
-    let (mut items, mut has_python_word, mut has_needless_quotes) = (Vec::new(), false, false);
+    let (mut items, mut has_python_word, mut has_python_string) = (Vec::new(), false, false);
     while !rest.is_empty() {
         if let Some(inside) = rest.strip_prefix(quote) {
             let item;
             (item, rest) = unquoted(inside, quote)?;
-            has_needless_quotes |=
-                !item.is_empty() && item.chars().all(char::is_alphanumeric) && !is_null(&item);
+            has_python_string |= quote == '\'';
             items.push(item);
         } else {
             let item;
@@ -40,7 +39,7 @@ pub(super) fn items(text: &str) -> Option<Vec<String>> {
             rest = rest.strip_prefix(',')?.trim_ascii_start();
         }
     }
-    (!(has_python_word && has_needless_quotes)).then_some(items)
+    (!(has_python_word && has_python_string)).then_some(items)
 }
 
 fn is_null(item: &str) -> bool {

@@ -38,6 +38,18 @@ impl<'a> Members<'a> {
         self.objects().filter(|value| has_position(value, columns) && !holds_records(value)).count()
     }
 
+    /// Whether several of them have a position under one name, as `where` in `"a": {"where": {"lat": …}}`.
+    /// Then they are the records, and that name is no id.
+    fn nest_positions_alike(&self, columns: &Columns<'_>) -> bool {
+        let placed_names = |members: Members<'a>| {
+            let placed = members.0.into_iter().filter(|(_, value)| has_position(value, columns));
+            BTreeSet::from_iter(placed.map(|(name, _)| name))
+        };
+        let names = self.objects().filter_map(Members::of).map(placed_names);
+        let names = Vec::from_iter(names.filter(|names| !names.is_empty()));
+        1 < names.len() && names[0].iter().any(|name| names.iter().all(|it| it.contains(name)))
+    }
+
     /// Whether they give the object itself a position, as `"location": {"lat": 1, "lon": 2}` does.
     fn give_position(&self, columns: &Columns<'_>) -> bool {
         let is_whole =
@@ -73,6 +85,10 @@ pub(crate) fn find(path: &str, json: &[u8], columns: &Columns<'_>, paths: &mut B
     let Some(members) = Members::of(json).filter(|_| has_room) else { return };
     if 0 < members.records(columns) && gives_rows(json, path.is_empty(), columns) {
         paths.insert(if path.is_empty() { "." } else { path }.to_owned());
+        return;
+    }
+    if members.are_mostly_objects() && !path.is_empty() && members.nest_positions_alike(columns) {
+        paths.extend(gives_rows(json, false, columns).then(|| path.to_owned()));
         return;
     }
     for (name, value) in members.0 {

@@ -162,3 +162,17 @@ fn a_single_record_with_a_nested_position_is_one_row() {
     let row = [r#"1: 1 2 0 exit={"lat":3,"lon":4}"#];
     geojson(text).gives(&row).mapping(|it| it.list = Some(".".to_owned())).gives(&row);
 }
+
+#[test]
+fn the_hint_names_the_parent_of_records_that_nest_their_positions_alike() {
+    let record = r#"{"meta": {"t": "x"}, "where": {"lat": 1, "lon": 2}}"#;
+    geojson(format!(r#"{{"notes": {{"a": {record}, "b": {record}}}}}"#))
+        .mapping(|it| it.list = Some("other".to_owned()))
+        .fails_with(&["positions in \"notes\""])
+        .mapping(|it| it.list = Some("notes".to_owned()))
+        .column("lat", "where.lat")
+        .column("lon", "where.lon")
+        .read()
+        .map(|(rows, _)| assert_eq!(rows.iter().filter(|row| row.anchor.is_ok()).count(), 2))
+        .unwrap();
+}

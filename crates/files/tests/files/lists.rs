@@ -38,14 +38,14 @@ fn the_lists_of_duckdb_and_postgresql_are_read() {
     let lists: [(&str, &str, &[&str]); 12] = [
         ("[]", "{}", &[]),
         ("[NULL]", "{NULL}", &[]),
-        ("[pump]", "{pump}", &["pump"]),
+        ("[pump]", "{pump,NULL}", &["pump"]),
         (
             "[hot water, 'radio:ble:7']",
             r#"{"hot water",radio:ble:7}"#,
             &["hot water", "radio:ble:7"],
         ),
         ("['a,b', NULL, c]", r#"{"a,b",NULL,c}"#, &["a,b", "c"]),
-        ("['NULL', None, '']", r#"{"NULL",None,""}"#, &["NULL", "None"]),
+        ("['NULL', none, '']", r#"{"NULL",none,""}"#, &["NULL", "none"]),
         (r#"['"q"', 'it\'s', x]"#, r#"{"\"q\"",it's,x}"#, &["\"q\"", "it's", "x"]),
         (r"['a\\n', 'b\\', c]", r#"{"a\\n","b\\",c}"#, &[r"a\n", r"b\", "c"]),
         ("['[x]', y, '{z}']", r#"{[x],y,"{z}"}"#, &["[x]", "y", "{z}"]),
@@ -124,4 +124,31 @@ fn anchors_that_lose_their_audience_are_counted() {
     csv("lat,lon,audience\n1,2,\n1,2,creator\n1,2,(1:group:red)\n")
         .column("audience", "")
         .says("2 rows (the first on line 3): 2 anchors will be public");
+}
+
+#[test]
+fn an_audience_of_only_null_is_a_bad_row() {
+    for text in ["{NULL}", "[NULL]", "[NULL, null]", "[NULL, '']"] {
+        csv(format!("lat,lon,audience\n1,2,creator\n1,2,\"{text}\"\n1,2,{{}}\n")).gives(&[
+            "2: 1 2 0 for:creator",
+            "3! only NULL",
+            "4: 1 2 0",
+        ]);
+    }
+}
+
+#[test]
+fn what_python_writes_bare_among_strings_is_no_tag() {
+    for tags in ["['radio:ble:7', ..., 'x:y']", "['a b', None]", "['a:b', nan]"] {
+        cell("tags", tags).gives(&["2! are unclear"]);
+    }
+    cell("tags", r#"{"a b",None}"#).gives(&["2: 1 2 3 #None #a b"]);
+}
+
+#[test]
+fn a_guid_keeps_its_braces_and_another_single_tag_loses_them_with_a_notice() {
+    let guid = "{3F2504E0-4F89-11D3-9A0C-0305E82C3301}";
+    assert_eq!(anchor(&cell("tags", guid).says_nothing()).tags, [guid]);
+    cell("tags", "{draft}").gives(&["2: 1 2 3 #draft"]).says("one tag in braces");
+    cell("tags", r#"["{draft}"]"#).gives(&["2: 1 2 3 #{draft}"]).says_nothing();
 }
