@@ -12,11 +12,16 @@ use crate::{sequence, visit};
 
 /// A pose rests on the earliest visits that together have one in this many of its inliers.
 const INLIERS_PER_EARLY_INLIER: usize = 3;
+/// Inliers from which those visits are estimated, at most.
+const INLIER_SAMPLE_MAX: usize = 64;
+/// Two landmarks are at one spot if a camera sees them within this angle.
+const BESIDE_DEG: f64 = 2.0;
 
 /// A [`LandmarkMap`] with the index of its descriptors.
 pub struct PreparedMap {
     positions: Vec<[f32; 3]>,
     view_directions: Vec<[i8; 3]>,
+    has_visits: bool,
     index: DescriptorIndex,
     /// Searched when a pose is first found in the map.
     repeats: OnceLock<Vec<Vector3<f64>>>,
@@ -29,10 +34,15 @@ impl PreparedMap {
     /// forest of k-d trees.
     pub fn new(map: LandmarkMap) -> Self {
         let index = DescriptorIndex::of(Descriptors::new(map.feature_kind(), map.descriptors()));
-        let (positions, view_directions) = map.into_geometry();
+        let (positions, mut view_directions) = map.into_geometry();
+        let has_visits = visit::are_declared(&view_directions);
+        if has_visits {
+            view_directions[0] = [0; 3];
+        }
         Self {
             positions,
             view_directions,
+            has_visits,
             index,
             repeats: OnceLock::new(),
             place_side_m: OnceLock::new(),
@@ -99,16 +109,32 @@ impl PreparedMap {
 
     /// The visit that added a landmark, if its view direction is known.
     pub(crate) fn visit(&self, landmark: usize) -> Option<u8> {
-        visit::of(*self.view_directions.get(landmark)?)
+        let visit = visit::of(*self.view_directions.get(landmark)?)?;
+        Some(if self.has_visits { visit } else { 0 })
     }
 
-    /// The last visit that a pose with these inliers rests on. The pose may be judged as before later ones
-    /// were added.
-    pub(crate) fn last_visit_of(&self, inliers: impl Iterator<Item = usize>) -> u8 {
-        let mut visits = Vec::from_iter(inliers.map(|it| self.visit(it).unwrap_or(visit::LAST)));
+    /// The last visit that a camera at `center` with these inliers rests on. Its pose may be judged as before
+    /// later ones were added.
+    pub(crate) fn last_visit_of(&self, inliers: &[usize], center: &Vector3<f64>) -> u8 {
+        if !self.has_visits {
+            return 0;
+        }
+        let sample = inliers.iter().step_by(inliers.len().div_ceil(INLIER_SAMPLE_MAX).max(1));
+        let visit = |&it: &usize| self.visit(it).or_else(|| self.first_visit_beside(it, center));
+        let mut visits = Vec::from_iter(sample.map(|it| visit(it).unwrap_or(visit::LAST)));
         visits.sort_unstable();
         let early = visits.len().div_ceil(INLIERS_PER_EARLY_INLIER);
         visits[..early].last().copied().unwrap_or(visit::LAST)
+    }
+
+    /// A landmark without a view direction stands in for an earlier one at its spot. This is that one's visit.
+    fn first_visit_beside(&self, landmark: usize, center: &Vector3<f64>) -> Option<u8> {
+        let axis = (self.position(landmark) - center).normalize() / BESIDE_DEG.to_radians().cos();
+        let is_beside = |&other: &usize| {
+            let ray = self.position(other) - center;
+            ray.norm_squared() < ray.dot(&axis) * ray.dot(&axis).abs()
+        };
+        (0..self.len()).filter(is_beside).filter_map(|other| self.visit(other)).min()
     }
 
     pub(crate) fn position(&self, landmark: usize) -> Vector3<f64> {

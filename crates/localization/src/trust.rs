@@ -182,9 +182,10 @@ pub(crate) fn recognizes_enough(query: &Query, map: &PreparedMap, found: &Locali
     if RECOGNIZED_INLIERS <= inliers {
         return true;
     }
-    let matched = found.inliers.iter().map(|(_, landmark)| *landmark);
+    let matched = Vec::from_iter(found.inliers.iter().map(|(_, landmark)| *landmark));
     let expected = by_visit(map, sight.project(pose, faced).into_iter().map(|seen| seen.0));
-    let (own, first) = (by_visit(map, matched.clone()), usize::from(map.last_visit_of(matched)));
+    let first = usize::from(map.last_visit_of(&matched, &pose.translation.vector));
+    let own = by_visit(map, matched.into_iter());
     let suffice = |inliers: usize, expected: usize| expected <= EXPECTED_PER_INLIER_MAX * inliers;
     let passes_up_to = |last: usize| {
         suffice(inliers - own[last + 1..].iter().sum::<usize>(), expected[..=last].iter().sum())

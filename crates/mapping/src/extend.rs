@@ -9,16 +9,19 @@ mod align;
 mod consent;
 mod overlap;
 
+use std::cell::LazyCell;
+
 use anchorhold_localization::{FeatureError, LandmarkMap, PreparedMap, visit};
 use nalgebra::Isometry3;
 
+use self::consent::Pairs;
 use self::overlap::Overlap;
 
 /// A map of at most `landmarks_max` landmarks of both maps, and how many of them are from `added`.
 ///
 /// `poses` are the [`Triangulated::poses`](crate::Triangulated::poses) of `added`. What `stored`
 /// already has is left out, so the count can be 0. If `stored` shows that `added` is a little out of
-/// place, that is corrected first. Furniture that was moved a little stays where `stored` has it.
+/// place, that is corrected first. Furniture that was moved within view stays where `stored` has it.
 ///
 /// If not all fit, each map keeps a prefix of at least half of the room. The two are
 /// interleaved, so that a prefix of the result covers every visit when it is extended again.
@@ -35,12 +38,13 @@ pub fn extend_map(
     let aligned = align::aligned(&prepared, added, poses);
     let (added, poses) = aligned.as_ref().map_or((added, poses), |(map, poses)| (map, poses));
     let overlap = Overlap::new((stored, &prepared), added, poses);
-    let new = without_displaced((stored, &prepared), added, poses, overlap.new_landmarks())?;
+    let new = without_displaced((stored, &prepared), added, poses, &overlap)?;
     let room = landmarks_max.saturating_sub(stored.len()).max(landmarks_max / 2);
     let added_count = new.len().min(room);
     let stored_count = stored.len().min(landmarks_max - added_count);
     let direction = |map: &LandmarkMap, index: usize| {
-        map.view_directions().get(index).copied().unwrap_or_default()
+        let direction = map.view_directions().get(index).filter(|it| **it != visit::DECLARATION);
+        direction.copied().unwrap_or_default()
     };
     // The visit's copy of a landmark is left out, so the stored one is among the last to be cut.
     let is_seen_again = overlap.seen_again();
@@ -56,19 +60,27 @@ pub fn extend_map(
     }
     // Each stored landmark that stays is counted in place of one new one, so a pose expects as many
     // landmarks as the denser visit has there.
-    let last_visit = stored.view_directions().iter().filter_map(|it| visit::of(*it)).max();
+    let has_visits = visit::are_declared(stored.view_directions());
+    let visits = stored.view_directions().iter().filter_map(|it| visit::of(*it));
+    let last_visit = visits.max().filter(|_| has_visits);
     let marked = |index: usize| visit::marked(direction(added, index), last_visit.unwrap_or(0) + 1);
     for (rank, &index) in new[..added_count].iter().enumerate() {
         let take = |other: usize| std::mem::take(&mut is_free[other]);
         let view = if overlap.neighbors(index).any(take) { [0; 3] } else { marked(index) };
         order.push((rank as f64 / added_count as f64, added, index, view));
     }
+    let is_marked = has_visits || order[stored_count..].iter().any(|it| it.3 != [0; 3]);
+    if is_marked && !has_visits {
+        // A mean direction may be short, and must not become a later visit.
+        let short = order[..stored_count].iter_mut().filter(|it| visit::of(it.3) > Some(0));
+        short.for_each(|it| it.3 = visit::marked(it.3, 0));
+    }
     order.sort_by(|a, b| a.0.total_cmp(&b.0));
     let (mut positions, mut descriptors, mut directions) = (Vec::new(), Vec::new(), Vec::new());
     for (_, map, index, view) in order {
         positions.push(map.positions()[index]);
         descriptors.extend_from_slice(map.descriptor(index));
-        directions.push(view);
+        directions.push(if is_marked && directions.is_empty() { visit::DECLARATION } else { view });
     }
     Ok((
         LandmarkMap::of_kind(stored.feature_kind(), positions, descriptors, directions)?,
@@ -76,15 +88,22 @@ pub fn extend_map(
     ))
 }
 
-/// Those of the `new` landmarks that the stored map does not have at a slightly different place either.
+/// The visit's new landmarks, without those that the stored map has at the place from which they were moved.
 fn without_displaced(
     (stored, prepared): (&LandmarkMap, &PreparedMap),
     added: &LandmarkMap,
     poses: &[Isometry3<f64>],
-    mut new: Vec<usize>,
+    overlap: &Overlap<'_>,
 ) -> Result<Vec<usize>, FeatureError> {
+    let (mut new, is_seen_again) = (overlap.new_landmarks(), overlap.seen_again());
+    let pairs = LazyCell::new(|| Pairs::new(prepared, added, poses));
     for pose in align::tried(poses) {
-        if let Some(fit) = align::displacement(prepared, added, &new, pose) {
+        let is_moved = |fit: &align::Fit| {
+            fit.is_displaced
+                || fit.has_left_its_place(&is_seen_again)
+                    && pairs.as_ref().is_some_and(|it| it.refute(&fit.stored_from_visit))
+        };
+        if let Some(fit) = align::fit(prepared, added, &new, pose).filter(is_moved) {
             let (added, poses) = align::transformed(added, poses, &fit.stored_from_visit)?;
             let new_there = Overlap::new((stored, prepared), &added, &poses).new_landmarks();
             // Seen from another side, the inliers are no duplicates there, but would still be misplaced.
@@ -170,9 +189,10 @@ mod tests {
     fn a_new_landmark_keeps_its_view_direction_only_beyond_15_degrees_from_its_neighbor() {
         let stored = seen_from([0, 0, 127], &visit(0, 1));
         let [at_14_deg, at_16_deg] = [[31, 0, 123], [35, 0, 122]];
-        for (direction, kept) in [(at_14_deg, [0; 3]), (at_16_deg, visit::marked(at_16_deg, 1))] {
+        let marked = [visit::DECLARATION, visit::marked(at_16_deg, 1)];
+        for (direction, kept) in [(at_14_deg, [[0, 0, 127], [0; 3]]), (at_16_deg, marked)] {
             let (both, _) = extend(&stored, seen_from(direction, &visit(1, 1)));
-            assert_eq!(both.view_directions(), [[0, 0, 127], kept]);
+            assert_eq!(both.view_directions(), kept);
         }
     }
 
@@ -181,6 +201,14 @@ mod tests {
         let side = seen_from([90, 0, 90], &row(0.0, &[0, 1]));
         assert_eq!(extend(&seen_from([0, 0, 127], &visit(0, 2)), side.clone()).1, 2);
         assert_eq!(extend(&visit(0, 2), side).1, 0);
+    }
+
+    #[test]
+    fn short_view_directions_of_a_map_without_visits_stay_in_the_first_visit() {
+        let side = seen_from([90, 0, 90], &visit(1, 1));
+        let (both, _) = extend(&seen_from([0, 0, 57], &visit(0, 2)), side);
+        let expected = [visit::DECLARATION, visit::marked([90, 0, 90], 1), [0, 0, 127]];
+        assert_eq!(both.view_directions(), expected);
     }
 
     #[test]

@@ -29,6 +29,8 @@ const SIDE_DEG_MAX: f32 = 30.0;
 const OFFSET_DEG: std::ops::Range<f64> = 1.0..15.0;
 /// So it may if it is moved by over this share of its viewing distance, as to a like door along a corridor.
 const SHIFT_SHARE_MAX: f64 = 0.5;
+/// An object is still at its place if the visit has duplicates of this share of its landmarks.
+const STILL_THERE_SHARE: f64 = 0.05;
 
 /// The visit's map and poses in the frame of the stored map. `None` if they are there already, if the
 /// visit is not recognized, or if what is recognized may have been moved.
@@ -52,17 +54,6 @@ pub(super) fn aligned(
 /// The poses of the cameras that are tried.
 pub(super) fn tried(poses: &[Isometry3<f64>]) -> impl Iterator<Item = &Isometry3<f64>> {
     poses.iter().step_by(poses.len().div_ceil(CAMERAS_MAX).max(1))
-}
-
-/// The fit of those `landmarks` of the visit that have displaced copies in the stored map, if the camera at
-/// `pose` sees any.
-pub(super) fn displacement(
-    stored: &PreparedMap,
-    visit: &LandmarkMap,
-    landmarks: &[usize],
-    pose: &Isometry3<f64>,
-) -> Option<Fit> {
-    fit(stored, visit, landmarks, pose).filter(|fit| fit.is_displaced)
 }
 
 /// The visit's map and poses, both moved by one transform.
@@ -90,11 +81,24 @@ pub(super) struct Fit {
     /// Landmarks of the visit.
     pub(super) inliers: BTreeSet<usize>,
     is_trusted: bool,
-    is_displaced: bool,
+    pub(super) is_displaced: bool,
+    /// The stored landmarks that the inliers match, if their place is in the camera's view.
+    originals_in_view: Vec<usize>,
+}
+
+impl Fit {
+    /// Whether the camera looks at the place where the map has these landmarks, and they are gone from there.
+    /// A look-alike, such as the next door, is a second copy: the first is still there, or out of view.
+    pub(super) fn has_left_its_place(&self, is_seen_again: &[bool]) -> bool {
+        let in_view = self.originals_in_view.len();
+        let still_there = self.originals_in_view.iter().filter(|it| is_seen_again[**it]).count();
+        self.inliers.len() < 2 * in_view
+            && (still_there as f64) < STILL_THERE_SHARE * in_view as f64
+    }
 }
 
 /// `None` unless the camera's view of these landmarks gives a pose in the stored map.
-fn fit(
+pub(super) fn fit(
     stored: &PreparedMap,
     visit: &LandmarkMap,
     landmarks: &[usize],
@@ -112,7 +116,7 @@ fn fit(
         landmarks.iter().filter_map(pixel).take(KEYPOINTS_MAX).unzip();
     let descriptors = seen.iter().flat_map(|landmark| visit.descriptor(*landmark)).copied();
     let features = Features::of_kind(visit.feature_kind(), keypoints, descriptors.collect());
-    let query = Query::new(features.ok()?, lens, 0.0, None).ok()?;
+    let query = Query::new(features.ok()?, lens.clone(), 0.0, None).ok()?;
     let found = localize(&query, stored, None, &LocalizeConfig::default(), 0).ok()?;
     let offsets_deg = found.inliers.iter().map(|&(keypoint, landmark)| {
         let copies = [&visit.positions()[seen[keypoint]], &stored.positions()[landmark]];
@@ -122,7 +126,12 @@ fn fit(
     let distances_m =
         found.inliers.iter().map(|it| (point(&visit.positions()[seen[it.0]]) - center).norm());
     let shift_m = (found.anchor_from_camera.translation.vector - center.coords).norm();
+    let is_in_view = |&landmark: &usize| {
+        let at = pose.inverse_transform_point(&point(&stored.positions()[landmark]));
+        lens.project(&at.coords).is_some_and(|pixel| lens.contains(pixel))
+    };
     Some(Fit {
+        originals_in_view: found.inliers.iter().map(|it| it.1).filter(is_in_view).collect(),
         stored_from_visit: found.anchor_from_camera * pose.inverse(),
         inliers: found.inliers.iter().map(|(keypoint, _)| seen[*keypoint]).collect(),
         is_trusted: Trust::of(&query, stored, &found).trusted,

@@ -21,7 +21,7 @@ const CONFIRMING_SHARE_MIN: f64 = 0.05;
 /// A piece of furniture fits into a ball of this radius, apart from this share of wrong matches.
 const OBJECT_RADIUS_M: f64 = 1.1;
 const STRAY_SHARE: f64 = 0.02;
-/// An anchor that is this close to an object's landmarks is on it, and moves with it.
+/// An anchor is on an object, and moves with it, if it is this close to a landmark or inside their ball.
 const ON_OBJECT_M: f64 = 0.2;
 /// A map shows more than an object if this share of its landmarks lies outside it.
 const ROOM_SHARE_MIN: f64 = 0.2;
@@ -67,6 +67,17 @@ impl<'a> Pairs<'a> {
 
     /// Whether the whole visit may be moved by this correction.
     pub(super) fn allow(&self, stored_from_visit: &Isometry3<f64>) -> bool {
+        let (fitting, is_confirmed) = self.weigh(stored_from_visit);
+        !is_confirmed && !self.may_have_moved(&fitting)
+    }
+
+    /// Whether other matches confirm the given pose against this correction.
+    pub(super) fn refute(&self, stored_from_visit: &Isometry3<f64>) -> bool {
+        self.weigh(stored_from_visit).1
+    }
+
+    /// The stored landmarks that ask for the correction, and whether others confirm the given pose.
+    fn weigh(&self, stored_from_visit: &Isometry3<f64>) -> (Vec<Point3<f64>>, bool) {
         let (mut fitting, mut confirming) = (Vec::new(), 0);
         for pair in &self.pairs {
             let [given, corrected] =
@@ -79,7 +90,7 @@ impl<'a> Pairs<'a> {
         }
         let is_confirmed = CONFIRMING_MIN <= confirming
             && CONFIRMING_SHARE_MIN * fitting.len() as f64 <= confirming as f64;
-        !is_confirmed && !self.may_have_moved(&fitting)
+        (fitting, is_confirmed)
     }
 
     /// Whether these stored landmarks are one object of a larger map, and the anchor is not on it.
@@ -95,8 +106,10 @@ impl<'a> Pairs<'a> {
         let distance_m = |at: &Point3<f64>| (at - center).norm();
         let room = self.stored.positions().iter().map(|at| distance_m(&point(at)));
         let outside = room.filter(|distance_m| OBJECT_RADIUS_M < *distance_m).count();
+        let radius_m = quantile_of(1.0 - STRAY_SHARE, &distance_m);
         points.is_empty()
-            || quantile_of(1.0 - STRAY_SHARE, &distance_m) <= OBJECT_RADIUS_M
+            || radius_m <= OBJECT_RADIUS_M
+                && radius_m < center.coords.norm()
                 && ROOM_SHARE_MIN * self.stored.len() as f64 <= outside as f64
                 && points.iter().all(|at| ON_OBJECT_M < at.coords.norm())
     }

@@ -5,7 +5,7 @@
 
 use std::cell::LazyCell;
 
-use anchorhold_localization::{LandmarkMap, PreparedMap};
+use anchorhold_localization::{LandmarkMap, PreparedMap, visit};
 use nalgebra::{Isometry3, Vector3};
 
 /// A duplicate's bearing differs by less than this, which allows for an error of the resolved pose.
@@ -167,5 +167,6 @@ pub(super) fn camera_of(
 }
 
 pub(super) fn view_direction(map: &LandmarkMap, landmark: usize) -> Option<Vector3<f32>> {
-    Vector3::from(map.view_directions().get(landmark)?.map(f32::from)).try_normalize(0.0)
+    let direction = map.view_directions().get(landmark).filter(|it| **it != visit::DECLARATION)?;
+    Vector3::from(direction.map(f32::from)).try_normalize(0.0)
 }

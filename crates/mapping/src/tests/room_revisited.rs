@@ -181,3 +181,43 @@ fn a_wider_pass_by_day_does_not_lose_a_night_in_which_only_the_first_part_matche
     assert!(first.len() + 500 < grown.len());
     assert_eq!([&first, &grown].map(|map| is_right(map, &night, 0.0)), [true; 2]);
 }
+
+#[test]
+fn a_pass_by_day_does_not_lose_a_night_that_an_extension_has_added() {
+    let day = things(0..500, [-1.1, 1.1], [-0.3, 0.0]);
+    let night = Things::from_iter(day[..200].iter().map(|(at, look)| (*at, 2_000 + look)));
+    let both = extended(pass(&day, &[0.0], 0.0).map, &pass(&night, &[0.0], 0.0));
+    let other_day = things(1_000..1_500, [-1.1, 1.1], [-0.3, 0.0]);
+    let grown = extended(both.clone(), &pass(&other_day, &[0.0], 0.0));
+    assert_eq!([&both, &grown].map(|map| is_right(map, &night[..32].to_vec(), 0.0)), [true; 2]);
+}
+
+#[test]
+fn a_pose_that_is_10_cm_off_is_corrected_by_a_small_object_right_behind_the_anchor() {
+    let object = things(0..500, [-0.5, 0.5], [-0.6, -0.3]);
+    let room = [object, cart(0.8), new_wall()].concat();
+    let visit = pass(&room, &[0.0, NEW_WALL_X_M], 0.1);
+    let grown = extended(pass(&room, &[0.0, 3.0], 0.0).map, &visit);
+    assert!(is_right(&grown, &room, NEW_WALL_X_M));
+}
+
+#[test]
+fn a_cart_that_is_moved_far_and_pushed_back_costs_no_place() {
+    let grown = extended(hosted(), &pass(&room(0.8), &[0.0, 3.0, NEW_WALL_X_M], 0.0));
+    for x_m in [0.0, 1.2, 1.6, CART_X_M, NEW_WALL_X_M] {
+        assert!(is_right(&grown, &room(0.0), x_m), "at {x_m} m");
+    }
+}
+
+#[test]
+fn a_second_cart_that_looks_like_the_first_is_added_and_never_taken_for_it() {
+    // The visit sees each alone and both at once, one after the other, or only the second.
+    for (apart_m, stops_m) in
+        [(1.2, &[0.0, 1.4, 2.8, 4.2][..]), (4.0, &[0.0, 2.2, 6.2]), (4.0, &[0.0, 6.2])]
+    {
+        let both = [old_wall(), cart(0.0), cart(apart_m)].concat();
+        let grown = extended(hosted(), &pass(&both, stops_m, 0.0));
+        let error_cm = error_cm(&grown, &cart(apart_m), CART_X_M + apart_m);
+        assert!(error_cm.is_none_or(|it| it <= 2), "{apart_m} m, {stops_m:?}: {error_cm:?}");
+    }
+}
