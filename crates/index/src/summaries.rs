@@ -177,8 +177,13 @@ fn select<'a>(
     let enters =
         |span: &Span<'a>| span.keys.overlaps(&asked) && tree.may_pass_below(span, prefilter);
     let Some(root) = Span::root(tree) else { return };
-    root.visit_leaves(asked.start, &enters, &mut |leaf| {
-        let summaries = &leaf.items[leaf.items.partition_point(|it| it.id.key() < asked.start)..];
+    root.visit_leaves(asked.start, &enters, &mut |Span { node: leaf, keys }| {
+        // A binary search in every leaf would wait for memory longer than the scan takes.
+        let skipped = match keys.start < asked.start {
+            true => leaf.items.partition_point(|it| it.id.key() < asked.start),
+            false => 0,
+        };
+        let summaries = &leaf.items[skipped..];
         let Some(first) = summaries.first().filter(|it| asked.contains_id(it.id)) else {
             return true;
         };
@@ -223,10 +228,10 @@ impl<'a> Span<'a> {
         self,
         start: Key,
         enters: &impl Fn(&Self) -> bool,
-        visit: &mut impl FnMut(&'a Node) -> bool,
+        visit: &mut impl FnMut(Self) -> bool,
     ) -> bool {
         match self.node.is_leaf() {
-            true => visit(self.node),
+            true => visit(self),
             false => self
                 .children(start)
                 .filter(enters)
