@@ -338,7 +338,7 @@ fn query_rows() -> Vec<Row> {
         ("south above north", rectangle(10.0, 0.0, 5.0, 1.0), "north"),
         ("south of the pole", rectangle(-91.0, 0.0, 5.0, 1.0), "south"),
         ("west NaN", rectangle(0.0, f64::NAN, 5.0, 1.0), "west"),
-        ("east 181", rectangle(0.0, 0.0, 5.0, 181.0), "east"),
+        ("east infinite", rectangle(0.0, 0.0, 5.0, f64::INFINITY), "east"),
         ("sphere of nothing", sphere(0.0), "radius"),
         ("sphere too large", sphere(1_000_001.0), "radius"),
         ("sphere NaN", sphere(f64::NAN), "radius"),
