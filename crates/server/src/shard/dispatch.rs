@@ -143,10 +143,7 @@ impl<'a> Dispatch<'a> {
             if answer.is_ok() && request.needs_leader() {
                 core.routes.set_leader(shard.shard_id, Some(node));
             }
-            let error = match answer {
-                Ok(reply) => return Ok(reply),
-                Err(error) => error,
-            };
+            let Err(error) = answer else { return answer };
             match &error {
                 ShardError::StaleEpoch { descriptors, .. } => {
                     if !core.routes.learn(descriptors.iter().cloned()) {
