@@ -55,15 +55,20 @@ impl CellPostings {
         });
     }
 
-    /// The cells that may have a term, ascending; `None` if they are more than [`CELLS_MAX`].
-    pub(crate) fn cells(&self, account: AccountNumber, term: TermHash) -> Option<Vec<Cell>> {
+    /// The cells that may have a term, ascending; `None` if they are more than `cells_max`.
+    pub(crate) fn cells(
+        &self,
+        account: AccountNumber,
+        term: TermHash,
+        cells_max: usize,
+    ) -> Option<Vec<Cell>> {
         let (first, mut cells) = (first_posting(account, term), Vec::new());
         self.set.scan(&|posting| *posting < first, &mut |posting| {
             let cell = Cell::try_from(posting - first).ok();
             cells.extend(cell);
-            cell.is_some() && cells.len() <= CELLS_MAX
+            cell.is_some() && cells.len() <= cells_max
         });
-        (cells.len() <= CELLS_MAX).then_some(cells)
+        (cells.len() <= cells_max).then_some(cells)
     }
 
     /// Notes that none of them is stale, and that they are of so many anchors.

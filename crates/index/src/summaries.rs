@@ -96,15 +96,30 @@ impl Tree {
 
 impl SummaryView {
     /// The same for one query, whose scans then skip the cells that lack its terms.
-    pub(crate) fn narrowed(mut self, account: AccountNumber, prefilter: &Prefilter) -> Self {
+    pub(crate) fn narrowed(self, account: AccountNumber, prefilter: &Prefilter) -> Self {
+        self.narrowed_to(account, prefilter, cell_postings::CELLS_MAX)
+    }
+
+    /// The same, but only by terms that are in at most so many cells.
+    pub(crate) fn narrowed_to(
+        mut self,
+        account: AccountNumber,
+        prefilter: &Prefilter,
+        cells_max: usize,
+    ) -> Self {
         let Summaries { public, restricted } = &mut self.summaries;
         for tree in self.lists.is_none().then_some(restricted).into_iter().chain([public]) {
-            let cells = prefilter.cells(&|term| tree.postings.cells(account, term));
+            let cells = prefilter.cells(&|term| tree.postings.cells(account, term, cells_max));
             tree.narrowed = cells
-                .zip(tree.postings.cells(account, rebuild::EVERY_TERM))
+                .zip(tree.postings.cells(account, rebuild::EVERY_TERM, cells_max))
                 .map(|both| cell_postings::keys_of(account, &[both.0, both.1].concat()));
         }
         self
+    }
+
+    /// Whether its scans skip cells of the public anchors.
+    pub(crate) fn is_narrowed(&self) -> bool {
+        self.summaries.public.narrowed.is_some()
     }
 
     /// The summary of an anchor that the viewer's part of the index has named.

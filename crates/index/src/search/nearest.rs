@@ -16,6 +16,8 @@ use crate::{Frame, ReplicaIndex, Rows, RowsError};
 
 /// A search leaves the trees once summaries have ruled out so many more near anchors than it wants.
 const MISSES_MAX: usize = 256;
+/// A term that is in more cells is not rare, so a search for it begins in the trees.
+const RARE_CELLS_MAX: usize = 32;
 
 /// Which anchors a search for the nearest is about.
 #[derive(Clone, Copy)]
@@ -109,6 +111,24 @@ pub fn search(
     let (position, horizontal) = (query.position, query.horizontal.as_ref());
     let (filter, prefilter) = (query.filter, &Prefilter::new(query.filter, None));
     let summaries = prefilter.is_selective().then(|| index.summaries(filter)).flatten();
+    let account = query.keys.start.account();
+    let keys = query.keys.intersect(&KeyRange::of_space(account, query.space));
+    let summaries = summaries.map(|it| it.narrowed_to(account, prefilter, RARE_CELLS_MAX));
+    if let Some(summaries) = summaries.as_ref().filter(|it| it.is_narrowed()) {
+        let summaries = Some(summaries);
+        let scan = || CandidateScan {
+            rows,
+            summaries,
+            filter,
+            prefilter,
+            ranges: [keys].into(),
+            deadline,
+        };
+        if has_few_candidates(scan())? {
+            let neighbors = nearest_candidates(scan(), query, wanted, &mut read, &mut loaded)?;
+            return confirm(rows, query, wanted, (neighbors, loaded), sight);
+        }
+    }
     let mut misses_left = MISSES_MAX + wanted;
     let mut neighbors = view.search(
         position,
@@ -152,13 +172,19 @@ pub fn search(
         return Err(error);
     }
     if misses_left == 0 {
-        let space = KeyRange::of_space(query.keys.start.account(), query.space);
-        let summaries = summaries.map(|it| it.narrowed(space.start.account(), prefilter));
-        let (summaries, ranges) = (summaries.as_ref(), [query.keys.intersect(&space)].into());
+        let summaries = summaries.map(|it| it.narrowed(account, prefilter));
+        let (summaries, ranges) = (summaries.as_ref(), [keys].into());
         let scan = CandidateScan { rows, summaries, filter, prefilter, ranges, deadline };
         neighbors = nearest_candidates(scan, query, wanted, &mut read, &mut loaded)?;
     }
     confirm(rows, query, wanted, (neighbors, loaded), sight)
+}
+
+/// Whether one batch holds all candidates, and they are so few that ranking them costs less than the
+/// misses in the trees. Those take longest in a shard that is far away.
+fn has_few_candidates(mut scan: CandidateScan<'_>) -> Result<bool, NoAnswer> {
+    let candidates = scan.next_batch()?.unwrap_or_default();
+    Ok(scan.ranges.is_empty() && candidates.len() <= REJECTED_ROWS_MAX)
 }
 
 /// The rows that a search has read, and that pass.

@@ -3,8 +3,9 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
+use anchorhold_geometry::GeoPoint;
 use anchorhold_localization::ForestConfig;
-use anchorhold_model::{Anchor, KeyRange};
+use anchorhold_model::{Anchor, KeyRange, Space};
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::query::{Expression, Grouping, Order};
 
@@ -12,6 +13,7 @@ use super::notes::note;
 use super::world::World;
 use super::{ACCOUNT, anchor};
 use crate::prefilter::Prefilter;
+use crate::search::nearest::{self, Effort, NearestSearch};
 use crate::search::{Context, Listing, TimeLimit, count, ordered};
 
 const NOTES: u32 = 15_000;
@@ -36,7 +38,7 @@ fn in_one_batch(world: &World, expression: &str) -> Option<usize> {
     (range == KeyRange::FULL).then_some(found.len())
 }
 
-/// An order looks at its deadline once for each node that it opens.
+/// An order looks at its deadline once for each node that it opens, and a nearest search for each anchor.
 #[derive(Default)]
 struct Looks(Cell<usize>);
 
@@ -67,6 +69,26 @@ fn a_range_of_time_and_the_first_of_an_order_skip_most_of_the_tree() {
         assert_eq!((page.unwrap().0.len(), world.read.take().len()), (20, 20));
         assert!(looks.0.get() < 15, "{text}: {} nodes", looks.0.get());
     }
+}
+
+#[test]
+fn a_nearest_search_for_a_rare_term_meets_no_other_anchor() {
+    let world = notes();
+    let filter = &filter("properties.asset IN (7, 7000, 14000)");
+    let query = NearestSearch {
+        keys: KeyRange::of_account(ACCOUNT),
+        space: Space::Earth,
+        position: GeoPoint::new(20.0, -40.0, 0.0).unwrap().to_ecef(),
+        k: 10,
+        distance_m_max: f64::INFINITY,
+        filter,
+        horizontal: None,
+    };
+    let (looks, effort) = (Looks::default(), Effort { wanted: 10, is_of_resolve: false });
+    let context = Context { deadline: &looks, ..world.context() };
+    let found = nearest::search(context, &world.index, &query, effort, &mut world.sight());
+    assert_eq!(found.unwrap().len(), 3);
+    assert!(looks.0.get() < 10, "{} looks", looks.0.get());
 }
 
 #[test]
