@@ -11,7 +11,9 @@ use anchorhold_proto::convert::{FilterSpec, HorizontalSpec};
 use super::candidates::CandidateScan;
 use super::{Context, NoAnswer, REJECTED_ROWS_MAX, Sight};
 use crate::prefilter::Prefilter;
+use crate::summaries::SummaryView;
 use crate::summary::POSITION_ERROR_M;
+use crate::view::View;
 use crate::{Frame, ReplicaIndex, Rows, RowsError};
 
 /// A search leaves the trees once summaries have ruled out so many more near anchors than it wants.
@@ -84,14 +86,13 @@ pub struct Effort {
 /// # Errors
 /// Why it has no answer.
 pub fn search(
-    Context { rows, deadline, .. }: Context<'_>,
+    context: Context<'_>,
     index: &ReplicaIndex,
     query: &NearestSearch<'_>,
     Effort { wanted, is_of_resolve }: Effort,
     sight: &mut Sight,
 ) -> Result<Ranked, NoAnswer> {
-    let mut loaded = BTreeMap::new();
-    let mut failure = None;
+    let (rows, mut loaded) = (context.rows, BTreeMap::new());
     // The index that a split's sides share for a moment does not hide what expires meanwhile.
     let looks_at_all = query.is_selective() || index.is_inheriting();
     let shard_time = sight.shard_time;
@@ -108,76 +109,81 @@ pub fn search(
     if query.horizontal.is_some() && !view.has_projections() {
         return Err(NoAnswer::NoProjections); // It was built just now, without them.
     }
-    let (position, horizontal) = (query.position, query.horizontal.as_ref());
-    let (filter, prefilter) = (query.filter, &Prefilter::new(query.filter, None));
-    let summaries = prefilter.is_selective().then(|| index.summaries(filter)).flatten();
-    let account = query.keys.start.account();
-    let keys = query.keys.intersect(&KeyRange::of_space(account, query.space));
+    let (account, prefilter) = (query.frame().account, &Prefilter::new(query.filter, None));
+    let summaries = prefilter.is_selective().then(|| index.summaries(query.filter)).flatten();
     let summaries = summaries.map(|it| it.narrowed_to(account, prefilter, RARE_CELLS_MAX));
-    if let Some(summaries) = summaries.as_ref().filter(|it| it.is_narrowed()) {
-        let summaries = Some(summaries);
-        let scan = || CandidateScan {
-            rows,
-            summaries,
-            filter,
-            prefilter,
-            ranges: [keys].into(),
-            deadline,
-        };
-        if has_few_candidates(scan())? {
-            let neighbors = nearest_candidates(scan(), query, wanted, &mut read, &mut loaded)?;
-            return confirm(rows, query, wanted, (neighbors, loaded), sight);
+    let scan = || candidates(context, query, summaries.as_ref(), prefilter);
+    let is_narrowed = summaries.as_ref().is_some_and(SummaryView::is_narrowed);
+    let of_trees = match is_narrowed && has_few_candidates(scan())? {
+        true => None,
+        false => {
+            search_trees(&view, &scan(), query, (wanted, looks_at_all), &mut read, &mut loaded)?
         }
-    }
-    let mut misses_left = MISSES_MAX + wanted;
-    let mut neighbors = view.search(
-        position,
-        horizontal,
-        wanted,
-        query.distance_m_max,
-        &mut |id, may_be_in_band| {
-            if !query.keys.contains_id(id) {
-                return false;
-            }
-            // Taking every anchor soon ends a search that is given up.
-            if !looks_at_all || misses_left == 0 || failure.is_some() {
-                return true;
-            }
-            if deadline.has_passed() {
-                failure = Some(NoAnswer::OutOfTime);
-                return false;
-            }
-            if summaries
-                .as_ref()
-                .and_then(|it| it.get(id))
-                .is_some_and(|it| !prefilter.may_pass(it))
-            {
-                misses_left -= 1;
-                return false;
-            }
-            if !may_be_in_band() {
-                return false;
-            }
-            match read(id) {
-                Ok(Some(anchor)) => loaded.insert(id, anchor).is_none(),
-                Ok(None) => false,
-                Err(error) => {
-                    failure = Some(error);
-                    false
-                }
-            }
-        },
-    )?;
-    if let Some(error) = failure {
-        return Err(error);
-    }
-    if misses_left == 0 {
+    };
+    let neighbors = if let Some(neighbors) = of_trees {
+        neighbors
+    } else {
         let summaries = summaries.map(|it| it.narrowed(account, prefilter));
-        let (summaries, ranges) = (summaries.as_ref(), [keys].into());
-        let scan = CandidateScan { rows, summaries, filter, prefilter, ranges, deadline };
-        neighbors = nearest_candidates(scan, query, wanted, &mut read, &mut loaded)?;
-    }
+        let scan = candidates(context, query, summaries.as_ref(), prefilter);
+        nearest_candidates(scan, query, wanted, &mut read, &mut loaded)?
+    };
     confirm(rows, query, wanted, (neighbors, loaded), sight)
+}
+
+/// A scan of all keys that a search is about.
+fn candidates<'a>(
+    Context { rows, deadline, .. }: Context<'a>,
+    query: &NearestSearch<'a>,
+    summaries: Option<&'a SummaryView>,
+    prefilter: &'a Prefilter,
+) -> CandidateScan<'a> {
+    let space = KeyRange::of_space(query.keys.start.account(), query.space);
+    let ranges = [query.keys.intersect(&space)].into();
+    CandidateScan { rows, summaries, filter: query.filter, prefilter, ranges, deadline }
+}
+
+/// The nearest anchors by the trees; `None` if too many near ones fail by their summaries. Unless it
+/// `looks_at_all`, it takes them without their rows.
+fn search_trees(
+    view: &View,
+    &CandidateScan { summaries, prefilter, deadline, .. }: &CandidateScan<'_>,
+    query: &NearestSearch<'_>,
+    (wanted, looks_at_all): (usize, bool),
+    read: &mut impl FnMut(AnchorId) -> Result<Option<Arc<Anchor>>, NoAnswer>,
+    loaded: &mut Passing,
+) -> Result<Option<Vec<Neighbor<AnchorId>>>, NoAnswer> {
+    let (mut misses_left, mut failure) = (MISSES_MAX + wanted, None);
+    let mut counts = |id, may_be_in_band: &dyn Fn() -> bool| {
+        if !query.keys.contains_id(id) {
+            return false;
+        }
+        // Taking every anchor soon ends a search that is given up.
+        if !looks_at_all || misses_left == 0 || failure.is_some() {
+            return true;
+        }
+        if deadline.has_passed() {
+            failure = Some(NoAnswer::OutOfTime);
+            return false;
+        }
+        if summaries.and_then(|it| it.get(id)).is_some_and(|it| !prefilter.may_pass(it)) {
+            misses_left -= 1;
+            return false;
+        }
+        if !may_be_in_band() {
+            return false;
+        }
+        match read(id) {
+            Ok(Some(anchor)) => loaded.insert(id, anchor).is_none(),
+            Ok(None) => false,
+            Err(error) => {
+                failure = Some(error);
+                false
+            }
+        }
+    };
+    let (position, horizontal) = (query.position, query.horizontal.as_ref());
+    let neighbors = view.search(position, horizontal, wanted, query.distance_m_max, &mut counts)?;
+    failure.map_or(Ok((0 < misses_left).then_some(neighbors)), Err)
 }
 
 /// Whether one batch holds all candidates, and they are so few that ranking them costs less than the
