@@ -57,8 +57,9 @@ impl RunLog {
     fn current(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
         let (wall, now) = (self.clock.wall(), self.clock.monotonic());
-        let elapsed = now.saturating_sub(std::mem::replace(&mut state.noted, now));
-        if state.history.advance(wall, milliseconds(elapsed)) {
+        let before = std::mem::replace(&mut state.noted, now);
+        // Rounding the difference instead would lose up to 1 ms in each call.
+        if state.history.advance(wall, milliseconds(now).saturating_sub(milliseconds(before))) {
             state.own = WriteCount { run_id: state.own.run_id.wrapping_add(1), writes: 0 };
         }
         state
