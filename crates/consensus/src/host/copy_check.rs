@@ -187,7 +187,7 @@ pub(crate) async fn check_sender(host: &Host, hello: &PeerHello) -> Result<(), S
 /// The later move counts. Both sides compare the same two times, so exactly one of them decides.
 fn judges_this_node(host: &Host, hello: &PeerHello) -> bool {
     let Some(theirs) = &hello.move_report else { return false };
-    let (_, own) = host.runs().history().move_from(&hello.address);
+    let own = host.runs().history().move_from(&hello.address);
     host.inner.history.former.contains(&hello.address)
         && (theirs.copy_time_ms, &hello.address)
             < (own.copy_time_ms, &host.registration().peer_address)
@@ -282,8 +282,8 @@ async fn look_at(host: &Host, address: &str) {
         return;
     }
     host.runs().ask_peers(WRITES_TIMEOUT).await;
-    let (move_time, report) = host.runs().history().move_from(address);
-    let move_time_ms = if host.protocol().has_format(FORMAT_8) { move_time.0 } else { 0 };
+    let report = host.runs().history().move_from(address);
+    let move_time_ms = if host.protocol().has_format(FORMAT_8) { report.move_time_ms } else { 0 };
     let moved =
         (own.as_str(), move_time_ms, host.protocol().has_format(FORMAT_9).then_some(report));
     if let Some(refusal) = ask_same_node(identity, address, moved, dial, offload).await {

@@ -47,7 +47,9 @@ impl RunLog {
         peers: Arc<Peers>,
         seed: u64,
     ) -> Self {
-        history.start(address, clock.wall());
+        let now = clock.wall();
+        // Without a boot id, every start counts as a reboot.
+        history.start(address, now, clock.boot_id().unwrap_or(seed ^ now.0));
         let own = WriteCount { run_id: seed ^ history.now().0, writes: 0 };
         let state = State { history, noted: clock.monotonic(), own };
         Self { clock, peers, state: Mutex::new(state), note_due: Notify::new() }
@@ -71,8 +73,17 @@ impl RunLog {
     }
 
     /// The runs until now.
-    pub fn history(&self) -> RunHistory {
+    pub(super) fn history(&self) -> RunHistory {
         self.current().history.clone()
+    }
+
+    /// The runs until now, as the directory's format stores them.
+    pub fn history_to_store(&self) -> RunHistory {
+        let mut history = self.history();
+        if self.peers.stamp.version() < FORMAT_9 {
+            history.reduce_to_format_8();
+        }
+        history
     }
 
     /// Waits until the stored history would lack the first write of this run, or half of its writes.

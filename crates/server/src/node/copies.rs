@@ -69,7 +69,7 @@ pub(super) fn note_run(core: &Core, data_dir: &DataDir) -> Result<(), DataDirErr
     if !core.host.protocol().has_format(FORMAT_8) {
         return Ok(());
     }
-    let runs = core.host.runs().history();
+    let runs = core.host.runs().history_to_store();
     core.offload.blocking(|| data_dir.set_runs(&runs))
 }
 

@@ -1,5 +1,7 @@
 //! Two machines with a directory of one node. Times are true seconds, and each clock is off by its own amount.
 
+mod wrong_clocks;
+
 use super::*;
 
 const DAY: u64 = 86_400;
@@ -12,6 +14,7 @@ struct Machine {
     address: &'static str,
     /// What its clock is ahead, in seconds.
     offset: i64,
+    boot_id: u64,
     booted: u64,
     time: u64,
 }
@@ -21,9 +24,14 @@ impl Machine {
         Timestamp(1_000 * self.time.saturating_add_signed(self.offset))
     }
 
-    fn boots(mut self, time: u64) -> Self {
+    fn boots(self, time: u64) -> Self {
+        Self { boot_id: time, ..self }.restarts(time)
+    }
+
+    /// Only the process starts again.
+    fn restarts(mut self, time: u64) -> Self {
         (self.booted, self.time) = (time, time);
-        self.history.start(self.address, self.wall());
+        self.history.start(self.address, self.wall(), self.boot_id);
         self
     }
 
@@ -46,10 +54,15 @@ impl Machine {
         Self { offset, ..self }
     }
 
+    /// Its clock is set while it runs.
+    fn set_to(self, offset: i64) -> Self {
+        let time = self.time;
+        self.off_by(offset).resumes(time, 0)
+    }
+
     /// A time service sets the clock right.
     fn corrected(self) -> Self {
-        let time = self.time;
-        self.off_by(0).resumes(time, 0)
+        self.set_to(0)
     }
 
     fn writes(mut self, count: u64) -> Self {
@@ -60,7 +73,7 @@ impl Machine {
 
 fn old() -> Machine {
     let history = RunHistory::default();
-    let machine = Machine { history, address: "old", offset: 0, booted: 0, time: 0 };
+    let machine = Machine { history, address: "old", offset: 0, boot_id: 0, booted: 0, time: 0 };
     machine.boots(COPIED - 30 * DAY).writes(10).runs_until(COPIED)
 }
 
@@ -72,7 +85,7 @@ fn new() -> Machine {
 #[track_caller]
 fn winner(old: Machine, new: Machine, time: u64) -> &'static str {
     let (old, new) = (old.runs_until(time), new.runs_until(time));
-    let (_, report) = new.history.move_from("old");
+    let report = new.history.move_from("old");
     if old.history.stays(&report, 1_000 * (time - old.booted)).unwrap() { "old" } else { "new" }
 }
 
@@ -158,7 +171,7 @@ fn each_write_of_a_peer_counts_once() {
     assert_eq!(responses.map(|it| note(&mut history, it)), [50, 10, 0, 0, 5]);
     for restart in 0..2 * RUNS_MAX as u64 {
         history = serde_json::from_str(&serde_json::to_string(&history).unwrap()).unwrap();
-        history.start("new", Timestamp(1_000 * (COPIED + 2) + restart * (1_000 - restart)));
+        history.start("new", Timestamp(1_000 * (COPIED + 2) + restart * (1_000 - restart)), 1);
     }
     // Node 3 has restarted too, and has more writes than before.
     assert_eq!([(2, 7, 61), (3, 8, 9)].map(|it| note(&mut history, it)), [1, 9]);
@@ -169,6 +182,16 @@ fn runs_without_writes_are_stored_as_before_format_9() {
     let stored = r#"[{"address":"old","start_time":1,"end_time":2}]"#;
     let history: RunHistory = serde_json::from_str(stored).unwrap();
     assert_eq!(serde_json::to_string(&history).unwrap(), stored);
+}
+
+#[test]
+fn format_8_stores_no_boot_and_no_jump() {
+    let mut history = RunHistory::default();
+    history.start("old", Timestamp(1), 7);
+    history.advance(Timestamp(9_000), 0);
+    history.reduce_to_format_8();
+    let run = |start| format!(r#"{{"address":"old","start_time":{start},"end_time":9000}}"#);
+    assert_eq!(serde_json::to_string(&history).unwrap(), format!("[{},{}]", run(1), run(9_000)));
 }
 
 #[test]
@@ -245,11 +268,11 @@ fn any_number_of_restarts_keeps_a_move_its_writes_and_the_longest_pauses() {
     for time in 100..1_000 {
         moved = moved.boots(COPIED + time).writes(1);
     }
-    let (move_time, report) = moved.history.move_from("old");
-    assert_eq!((moved.history.0.len(), move_time.0), (RUNS_MAX, 1_000 * (COPIED + 20)));
+    let report = moved.history.move_from("old");
+    assert_eq!((moved.history.0.len(), report.move_time_ms), (RUNS_MAX, 1_000 * (COPIED + 20)));
     assert_eq!((report.writes, moved.history.0[1].end_time.0), (900, 1_000 * (COPIED + 30)));
     for address in ["a", "b"].repeat(RUNS_MAX) {
-        moved.history.start(address, Timestamp(0));
+        moved.history.start(address, Timestamp(0), 1);
     }
     assert_eq!(moved.history.0.len(), RUNS_MAX);
 }
