@@ -225,10 +225,12 @@ async fn move_to_late_clocks(nodes: usize) {
     test.check(&new, &old, 110).await;
 }
 
-async fn write_to_a_copy_beside_its_original(mut test: Move, mut old: Side) {
+/// Runs a copy that cannot reach its original, some time after the copying, and kills it.
+async fn run_a_copy_unseen(test: &mut Move, old: &mut Side, delay: Duration) -> Side {
     old.kill();
     let mut copy = old.copy();
     old.serve(&mut test.site).await;
+    tokio::time::sleep(delay).await;
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     copy.config = "[peer_dial]\n".to_owned();
     for node in &old.nodes {
@@ -239,6 +241,11 @@ async fn write_to_a_copy_beside_its_original(mut test: Move, mut old: Side) {
     test.write(&copy, 100).await;
     copy.kill();
     copy.config.clear();
+    copy
+}
+
+async fn write_to_a_copy_beside_its_original(mut test: Move, mut old: Side) {
+    let mut copy = run_a_copy_unseen(&mut test, &mut old, Duration::ZERO).await;
     copy.boot(&mut test.site);
     test.check(&old, &copy, 10).await;
 }
@@ -305,6 +312,23 @@ async fn a_copied_cluster_that_started_beside_its_running_original_loses_althoug
     let _permit = reserve_nodes(6).await;
     let (test, old) = Move::prepare(3).await;
     write_to_a_copy_beside_its_original(test, old).await;
+}
+
+#[tokio::test]
+#[ignore = "long: waits until the copy's last note is old"]
+async fn a_copy_loses_although_its_original_loses_time_in_a_reboot() {
+    let _permit = reserve_nodes(2).await;
+    let (mut test, mut old) = Move::prepare(1).await;
+    let copied = Instant::now();
+    let mut copy = run_a_copy_unseen(&mut test, &mut old, Duration::from_secs(13)).await;
+    let running = Instant::now();
+    old.stop().await;
+    // It loses so much that the copy seems to have started before it was made.
+    tokio::time::sleep(running - copied + Duration::from_secs(10)).await;
+    old.clock_offset_ms = -i64::try_from(running.elapsed().as_millis()).unwrap();
+    old.serve(&mut test.site).await;
+    copy.boot(&mut test.site);
+    test.check(&old, &copy, 10).await;
 }
 
 #[tokio::test]
