@@ -15,9 +15,12 @@ const SETTINGS: &str = "[disk]\nalmost_full_bytes = 25165824\nfull_bytes = 31457
                         ballast_bytes = 4194304\n\
                         [consensus]\ncheckpoint_interval_ms = 200\nsnapshot_log_bytes = 4194304\n\
                         [placement]\nsteady_ms = 1000\nsplit_bytes = 1073741824\n";
-const DISK_MEBIBYTES: u32 = 256;
-/// What another program leaves of the follower's disk, beside its ballast and the first segment of its log.
-const FOLLOWER_BYTES: u64 = 80 << 20;
+const DISK_MEBIBYTES: u32 = 768;
+/// Maps that the follower has before its disk fills. Their space must hold the log's next segment, which can
+/// take 64 MiB, the 30 MiB of a normal disk, and the later maps.
+const EARLY_MAPS: u32 = 150;
+/// What another program then leaves of the follower's disk.
+const FOLLOWER_BYTES: u64 = 32 << 20;
 const FOLLOWER: usize = 2;
 const MAP_BYTES: usize = 800_000;
 /// Maps that come after the disk is full, and stay. They outweigh the ballast and the free space.
@@ -58,6 +61,19 @@ async fn replica_ids(cluster: &TestCluster, node_id: u64) -> BTreeMap<u64, u64> 
     own.collect()
 }
 
+/// Waits until all replicas of an account have applied the same entries.
+async fn wait_for_followers(cluster: &TestCluster, account: &TestAccount) {
+    let admin = cluster.admin(0);
+    let list = admin_v1::ListShardsRequest { account: account.number, ..Default::default() };
+    until("equal replicas", || async {
+        let listed = admin.clusters().list_shards(admin.request(list.clone())).await;
+        let shards = listed.map_err(|status| status.to_string())?.into_inner().shards;
+        let applied = Vec::from_iter(shards[0].replicas.iter().map(|it| it.applied_index));
+        if applied == [applied[0]; 3] { Ok(()) } else { Err(format!("{applied:?}")) }
+    })
+    .await;
+}
+
 async fn check_recovery(releases_ballast: bool) {
     let disks = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap();
     let cluster = TestCluster::start_on_small_disks(&disks, SETTINGS).await.unwrap();
@@ -65,11 +81,16 @@ async fn check_recovery(releases_ballast: bool) {
     // The second shard's replica frees nothing: the first shard has its map too.
     let twin = store(&cluster, &twins, 0).await;
     store(&cluster, &large, 0).await;
-    disks.fill(FOLLOWER, FOLLOWER_BYTES).unwrap();
     let mut old = Vec::new();
-    for number in 1.. {
+    for number in 1..=EARLY_MAPS {
         old.push(store(&cluster, &large, number).await);
-        if follower(&cluster).await.disk() == admin_v1::DiskState::Full {
+    }
+    wait_for_followers(&cluster, &large).await;
+    disks.fill(FOLLOWER, FOLLOWER_BYTES).unwrap();
+    for number in EARLY_MAPS + 1.. {
+        old.push(store(&cluster, &large, number).await);
+        // The disk may still have some free space, but not enough for the log's next segment.
+        if follower(&cluster).await.troubles().any(|it| it == admin_v1::NodeTrouble::DiskFull) {
             break;
         }
     }
