@@ -4,17 +4,23 @@
 //! a query for a rare term tests only the leaves of a few cells.
 //!
 //! Summaries do not keep their terms, so a posting is never removed. A stale one only adds a cell, as a
-//! collision of hashes does. The postings are built anew from the rows once they have doubled.
+//! collision of hashes does. The postings are built anew from the rows once they have doubled, unless too few
+//! anchors have changed for half of them to be stale.
+
+use std::sync::LazyLock;
 
 use anchorhold_model::{AccountNumber, AnchorId, HomeCell, KeyRange, Space};
 
 use crate::sorted_set::SortedSet;
-use crate::summary::TermHash;
+use crate::summary::{Term, TermHash};
 
 /// With more cells than this, scanning the whole tree costs little more.
 pub(crate) const CELLS_MAX: usize = 1_000;
 /// So few postings are never worth a build.
 const SPARE_POSTINGS: usize = 1_024;
+
+/// The empty creator has no postings. All that an API key writes has it, so they would rarely narrow a query.
+static NO_CREATOR: LazyLock<TermHash> = LazyLock::new(|| Term::Creator("").hashed().0);
 
 /// Odd on Earth: the high half of an S2 cell's id. Even in a local space: twice its number.
 pub(crate) type Cell = u32;
@@ -26,6 +32,9 @@ pub(crate) struct CellPostings {
     len: usize,
     /// How many postings and anchors the last build has found.
     built: (usize, usize),
+    /// How often an anchor was replaced or removed since, and the most terms that any had.
+    changes: usize,
+    terms_max: usize,
 }
 
 impl CellPostings {
@@ -35,9 +44,15 @@ impl CellPostings {
             HomeCell::Local(space) => space << 1,
             HomeCell::Reserved(_) => return,
         };
-        terms
-            .iter()
-            .for_each(|term| self.add(first_posting(id.account(), *term) | u64::from(cell)));
+        self.terms_max = self.terms_max.max(terms.len());
+        for term in terms.iter().filter(|term| term.0 != NO_CREATOR.0) {
+            self.add(first_posting(id.account(), *term) | u64::from(cell));
+        }
+    }
+
+    /// Notes that an anchor was replaced or removed, which may have left its postings stale.
+    pub(crate) fn note_change(&mut self) {
+        self.changes += 1;
     }
 
     fn add(&mut self, posting: u64) {
@@ -49,19 +64,24 @@ impl CellPostings {
     }
 
     pub(crate) fn append(&mut self, other: &Self) {
+        self.changes += other.changes;
+        self.terms_max = self.terms_max.max(other.terms_max);
         other.set.scan(&|_| false, &mut |posting| {
             self.add(*posting);
             true
         });
     }
 
-    /// The cells that may have a term, ascending; `None` if they are more than `cells_max`.
+    /// The cells that may have a term, ascending; `None` if they are more than `cells_max`, or unknown.
     pub(crate) fn cells(
         &self,
         account: AccountNumber,
         term: TermHash,
         cells_max: usize,
     ) -> Option<Vec<Cell>> {
+        if term.0 == NO_CREATOR.0 {
+            return None;
+        }
         let (first, mut cells) = (first_posting(account, term), Vec::new());
         self.set.scan(&|posting| *posting < first, &mut |posting| {
             let cell = Cell::try_from(posting - first).ok();
@@ -73,7 +93,7 @@ impl CellPostings {
 
     /// Notes that none of them is stale, and that they are of so many anchors.
     pub(crate) fn mark_built(&mut self, anchors: usize) {
-        self.built = (self.len, anchors);
+        (self.built, self.changes) = ((self.len, anchors), 0);
     }
 
     /// Whether they are twice as many as the last build found, or its share of those after deletes, and one more
@@ -82,6 +102,7 @@ impl CellPostings {
         // A few early anchors say nothing about the terms of later ones.
         let expected = self.built.0.saturating_mul(anchors.min(self.built.1)) / self.built.1.max(1);
         2 * expected + records + SPARE_POSTINGS < self.len
+            && self.len / 2 < self.changes.saturating_mul(self.terms_max)
     }
 
     #[cfg(test)]
@@ -111,7 +132,7 @@ mod tests {
     use super::*;
 
     fn postings(len: usize, built: (usize, usize)) -> CellPostings {
-        CellPostings { len, built, ..CellPostings::default() }
+        CellPostings { len, built, changes: len, terms_max: 1, ..CellPostings::default() }
     }
 
     #[test]

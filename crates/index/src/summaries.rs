@@ -61,10 +61,12 @@ impl Summaries {
         let Self { public, restricted } = self;
         let (tree, other) = if is_public { (public, restricted) } else { (restricted, public) };
         other.remove(summary);
-        tree.anchors += usize::from(tree.set.insert(summary));
-        for postings in tree.written.iter_mut().chain([&mut tree.postings]) {
-            postings.insert(summary.id, terms);
+        if tree.set.insert(summary) {
+            tree.anchors += 1;
+        } else {
+            tree.all_postings().for_each(CellPostings::note_change);
         }
+        tree.all_postings().for_each(|postings| postings.insert(summary.id, terms));
     }
 
     pub(crate) fn remove(&mut self, id: AnchorId) {
@@ -84,7 +86,12 @@ impl Tree {
         if self.set.get(key).is_some() {
             self.set.remove(key);
             self.anchors -= 1;
+            self.all_postings().for_each(CellPostings::note_change);
         }
+    }
+
+    fn all_postings(&mut self) -> impl Iterator<Item = &mut CellPostings> {
+        self.written.iter_mut().chain([&mut self.postings])
     }
 
     /// False only if no anchor below a node passes.

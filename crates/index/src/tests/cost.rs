@@ -144,6 +144,17 @@ fn postings_stay_bounded_under_a_million_updates_and_shrink_with_deletes() {
     assert!(postings(&world) <= 1_024);
 }
 
+#[test]
+fn new_anchors_alone_never_have_the_postings_built_anew() {
+    let mut world = World::new(ForestConfig::default());
+    for item in 0..5_000 {
+        let tags = (0..8).map(|tag| format!("{item}-{tag}")).collect();
+        world.put(Anchor { tags, ..with_reading(item, item) });
+        world.run_work();
+    }
+    assert_eq!(world.rebuilds, 0);
+}
+
 /// A row changes before the index hears of it.
 #[test]
 fn an_anchor_whose_audience_changes_while_the_postings_are_built_is_still_found() {
