@@ -196,7 +196,7 @@ impl Host {
         }
         let log = Arc::new(WatchedLog::new(seams.log.clone(), seams.clock.clone()));
         seams.log = log.clone();
-        let fitness = Arc::new(Fitness::new(seams.clock.clone(), log, &start.config));
+        let fitness = Arc::new(Fitness::new(seams.clock.clone(), log.clone(), &start.config));
         let proposal_delay_max = Duration::from_millis(start.config.proposal_delay_ms_max);
         let maps = open_maps(&seams, &peers)?;
         seams.state = maps.clone();
@@ -208,7 +208,7 @@ impl Host {
             config: start.config.clone(),
             stamper: Arc::new(Stamper::new(seams.clock.clone(), Arc::clone(&fitness))),
             fitness,
-            submitter: Arc::new(Submitter::new(seams.log.clone(), seams.offload.clone())),
+            submitter: Arc::new(Submitter::new(log, seams.offload.clone())),
             seams,
             peers,
             listener,

@@ -96,7 +96,7 @@ impl GroupLogStorage {
         exit: Arc<dyn Exit>,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        let log = submitter.log().clone();
+        let log = submitter.log();
         let last = log.group(group).and_then(|state| state.last);
         let durable_end = Arc::new(watch::Sender::new(last.map_or(0, |last| last.index + 1)));
         let failing = Arc::new(Failing { exit, failed: AtomicBool::new(false) });
@@ -470,6 +470,7 @@ mod tests {
 
     use super::*;
     use crate::format::types::Membership;
+    use crate::log::stall_detector::WatchedLog;
     use crate::seams::{BoxFuture, Offload};
 
     /// Longest wait for anything in these tests.
@@ -490,6 +491,11 @@ mod tests {
     /// The way into a log on that disk.
     fn open(fs: &MemoryFs, config: LogConfig) -> Arc<Submitter> {
         let log = SegmentedLog::open(Arc::new(fs.clone()), Path::new("/log"), config).unwrap();
+        submitter(Arc::new(log))
+    }
+
+    fn submitter(log: Arc<dyn LogStore>) -> Arc<Submitter> {
+        let log = WatchedLog::new(log, Arc::new(crate::suite_tests::Silent));
         Arc::new(Submitter::new(Arc::new(log), Arc::new(Threads)))
     }
 
@@ -544,7 +550,7 @@ mod tests {
     #[tokio::test]
     async fn reads_see_a_term_before_its_vote_is_durable_and_after_a_restart() {
         let memory = Arc::new(anchorhold_storage::MemoryLog::with_manual_sync());
-        let submitter = Arc::new(Submitter::new(memory, Arc::new(Threads)));
+        let submitter = submitter(memory);
         let start = |submitter: &Arc<Submitter>| {
             let group = GroupId { shard: 1, incarnation: 1 };
             let running = watch::Sender::new(false).subscribe();

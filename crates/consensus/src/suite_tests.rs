@@ -29,13 +29,14 @@ use tokio::sync::watch;
 use crate::format::header::{Header, normal_payload};
 use crate::format::types::{Entry, EntryPayload, TypeConfig, log_id};
 use crate::log::GroupLogStorage;
+use crate::log::stall_detector::WatchedLog;
 use crate::log::submitter::Submitter;
 use crate::seams::{BoxFuture, Clock, Exit, Offload};
 use crate::state_machine::maps::Maps;
 use crate::state_machine::throttle::Bulk;
 use crate::state_machine::{Applied, ApplyObserver, Machine, MachineShared, pending_splits};
 
-struct Silent;
+pub(crate) struct Silent;
 
 impl ApplyObserver for Silent {
     fn applied(&self, _shard: ShardId, _changes: &Changes) {}
@@ -91,6 +92,7 @@ impl StoreBuilder<TypeConfig, GroupLogStorage, Machine, tempfile::TempDir> for B
         };
         let shared = Arc::new(shared(dir.path(), log.clone(), state));
         let stopping = shared.stopping.subscribe();
+        let log = Arc::new(WatchedLog::new(log, Arc::new(Silent)));
         let submitter = Arc::new(Submitter::new(log, Arc::new(Silent)));
         let log = GroupLogStorage::new(submitter, shared.group, Arc::new(Silent), stopping);
         let durable = watch::Sender::new(self.durable_end).subscribe();

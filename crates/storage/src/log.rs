@@ -362,6 +362,16 @@ impl LogStore for SegmentedLog {
         self.writer_id.is_some() && self.shared.is_crowded(write)
     }
 
+    fn set_corked(&self, is_corked: bool) {
+        let mut state = self.shared.state.lock();
+        state.is_corked = is_corked;
+        let wakes = !is_corked && !state.queue.is_empty();
+        drop(state);
+        if wakes {
+            self.shared.work.notify_one();
+        }
+    }
+
     fn group(&self, group: GroupId) -> Option<GroupLog> {
         self.shared.state.lock().index.groups.get(&group).map(GroupState::summary)
     }
@@ -628,6 +638,7 @@ fn build(
         current: Arc::clone(&current.segment),
         queue: Vec::new(),
         is_pressing: false,
+        is_corked: false,
         queued_bytes: 0,
         sequence: 0,
         room: initial_room(&config, written.len()),

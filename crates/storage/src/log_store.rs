@@ -194,6 +194,10 @@ pub trait LogStore: Send + Sync + 'static {
     /// async threads. Others may crowd the log meanwhile, so this is no promise.
     fn submit_may_wait(&self, write: &LogWrite) -> bool;
 
+    /// While this is set, changes do not wake a writer that sleeps, so that several share its next fsync.
+    /// Whoever sets it must clear it soon: nothing else bounds the wait.
+    fn set_corked(&self, is_corked: bool);
+
     /// What a group's log holds; `None` if the group is unknown.
     fn group(&self, group: GroupId) -> Option<GroupLog>;
 
@@ -288,6 +292,10 @@ impl<L: LogLayer> LogStore for L {
 
     fn submit_may_wait(&self, write: &LogWrite) -> bool {
         self.inner().submit_may_wait(write)
+    }
+
+    fn set_corked(&self, is_corked: bool) {
+        self.inner().set_corked(is_corked);
     }
 
     fn group(&self, group: GroupId) -> Option<GroupLog> {

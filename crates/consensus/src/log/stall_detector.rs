@@ -1,7 +1,7 @@
 //! The shared log, watched for a disk that does not answer or has no space.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use anchorhold_storage::{Completion, LogError, LogLayer, LogStore, LogWrite};
@@ -18,6 +18,21 @@ const NO_SPACE_REST: Duration = Duration::from_secs(2);
 pub(crate) struct WatchedLog {
     log: Arc<dyn LogStore>,
     debt: Arc<Debt>,
+    is_corked: AtomicBool,
+    /// Whether a change has come while another was owed, since the log was last corked.
+    has_overlapped: AtomicBool,
+}
+
+/// Keeps the log's writer asleep until it is dropped.
+pub(crate) struct Cork(Arc<WatchedLog>);
+
+impl Drop for Cork {
+    fn drop(&mut self) {
+        // The disk has not been asked so far, however long a busy runtime has kept the cork.
+        self.0.debt.count_from_now();
+        self.0.log.set_corked(false);
+        self.0.is_corked.store(false, Ordering::Release);
+    }
 }
 
 /// Changes that are submitted and not completed.
@@ -52,7 +67,21 @@ impl Debt {
 impl WatchedLog {
     pub(crate) fn new(log: Arc<dyn LogStore>, clock: Arc<dyn Clock>) -> Self {
         let (changes, since_micros, refusals) = Default::default();
-        Self { log, debt: Arc::new(Debt { clock, changes, since_micros, refusals }) }
+        let debt = Arc::new(Debt { clock, changes, since_micros, refusals });
+        Self { log, debt, is_corked: false.into(), has_overlapped: false.into() }
+    }
+
+    /// Corks the log if it is idle and more changes are likely to follow the next one. A lone writer's changes
+    /// never overlap, so they never wait for a cork. And a log that owes something is never corked, so no cork
+    /// hides a stall.
+    pub(crate) fn cork(self: &Arc<Self>) -> Option<Cork> {
+        let corks = self.debt.changes.load(Ordering::Acquire) == 0
+            && self.has_overlapped.swap(false, Ordering::Relaxed)
+            && !self.is_corked.swap(true, Ordering::AcqRel);
+        corks.then(|| {
+            self.log.set_corked(true);
+            Cork(Arc::clone(self))
+        })
     }
 
     /// Whether the log keeps refusing changes for lack of space. The disk may report free bytes all the
@@ -67,7 +96,8 @@ impl WatchedLog {
 
     /// How long the log has completed nothing although it owes something; zero if it does not.
     pub(crate) fn silent_for(&self) -> Duration {
-        if self.debt.changes.load(Ordering::Acquire) == 0 {
+        if self.debt.changes.load(Ordering::Acquire) == 0 || self.is_corked.load(Ordering::Acquire)
+        {
             return Duration::ZERO;
         }
         let since = self.debt.since_micros.load(Ordering::Acquire);
@@ -85,6 +115,8 @@ impl LogLayer for WatchedLog {
         // change for silence. Should the last of the others complete in between, it notes the time.
         if self.debt.changes.load(Ordering::Acquire) == 0 {
             self.debt.count_from_now();
+        } else {
+            self.has_overlapped.store(true, Ordering::Relaxed);
         }
         self.debt.changes.fetch_add(1, Ordering::AcqRel);
         let debt = Arc::clone(&self.debt);
@@ -110,6 +142,8 @@ mod tests {
     use anchorhold_storage::{GroupId, HardState, MemoryLog};
 
     use super::*;
+    use crate::log::submitter::Submitter;
+    use crate::suite_tests::Silent;
 
     #[derive(Default)]
     struct ManualClock(AtomicU64);
@@ -187,6 +221,48 @@ mod tests {
         assert_eq!(silent(), 300);
         slow.owed.lock().remove(0)(Ok(()));
         assert_eq!(silent(), 0);
+    }
+
+    #[test]
+    fn only_an_idle_log_with_overlapping_changes_is_corked_and_its_wait_is_no_silence() {
+        let (clock, slow) = (Arc::new(ManualClock::default()), Arc::new(SlowLog::default()));
+        let watched = Arc::new(WatchedLog::new(slow.clone(), clock.clone()));
+        let complete = || slow.owed.lock().drain(..).for_each(|done| done(Ok(())));
+        watched.submit(change(), Box::new(drop));
+        complete();
+        assert!(watched.cork().is_none(), "a lone writer");
+        watched.submit(change(), Box::new(drop));
+        watched.submit(change(), Box::new(drop));
+        assert!(watched.cork().is_none(), "the disk may be stalled");
+        complete();
+
+        let cork = watched.cork().unwrap();
+        watched.submit(change(), Box::new(drop));
+        clock.0.store(5_000, Ordering::Relaxed);
+        assert_eq!(watched.silent_for(), Duration::ZERO);
+        drop(cork);
+        clock.0.store(5_600, Ordering::Relaxed);
+        assert_eq!(watched.silent_for().as_millis(), 600);
+    }
+
+    #[tokio::test]
+    async fn the_writer_is_woken_after_all_ready_tasks_have_submitted() {
+        let slow = Arc::new(SlowLog::default());
+        let watched = Arc::new(WatchedLog::new(slow.clone(), Arc::new(ManualClock::default())));
+        watched.has_overlapped.store(true, Ordering::Relaxed);
+        let submitter = Arc::new(Submitter::new(watched.clone(), Arc::new(Silent)));
+        let groups = (0..12).map(|_| {
+            let (submitter, watched) = (submitter.clone(), watched.clone());
+            tokio::spawn(async move {
+                submitter.submit(change(), Box::new(drop)).await;
+                watched.is_corked.load(Ordering::Relaxed)
+            })
+        });
+        assert_eq!(futures::future::try_join_all(groups).await.unwrap(), [true; 12]);
+        for _ in 0..3 {
+            tokio::task::yield_now().await;
+        }
+        assert!(!watched.is_corked.load(Ordering::Relaxed));
     }
 
     #[test]

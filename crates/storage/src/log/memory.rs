@@ -200,6 +200,8 @@ impl LogStore for MemoryLog {
 
     fn limit_spare_bytes(&self, _bytes_max: u64) {}
 
+    fn set_corked(&self, _is_corked: bool) {}
+
     fn rewrite_files(&self) {}
 
     fn is_rewriting(&self) -> bool {

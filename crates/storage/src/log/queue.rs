@@ -129,6 +129,8 @@ pub(super) struct State {
     pub(super) queue: Vec<Queued>,
     /// Whether there is more in the queue than purges.
     pub(super) is_pressing: bool,
+    /// See [`crate::LogStore::set_corked`].
+    pub(super) is_corked: bool,
     /// Sum of the bytes of all changes that are not on disk yet.
     pub(super) queued_bytes: u64,
     pub(super) sequence: u64,
@@ -200,7 +202,7 @@ impl Shared {
         state.queued_bytes += bytes;
         let sequence = state.sequence;
         let presses = !matches!(change, Change::Purge { .. });
-        let wakes = state.queue.is_empty() || presses && !state.is_pressing;
+        let wakes = !state.is_corked && (state.queue.is_empty() || presses && !state.is_pressing);
         state.is_pressing |= presses;
         state.queue.push(Queued { sequence, change, bytes, done });
         drop(state);

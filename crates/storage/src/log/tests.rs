@@ -109,3 +109,18 @@ fn segments(fs: &MemoryFs) -> Vec<String> {
     let names = fs.list(Path::new(DIR)).unwrap();
     names.into_iter().filter(|name| name.ends_with(".segment")).collect()
 }
+
+#[test]
+fn changes_to_a_corked_log_are_readable_at_once_and_written_when_it_is_uncorked() {
+    let log = open(&MemoryFs::new(), small()).unwrap();
+    let (sender, receiver) = mpsc::channel();
+    log.set_corked(true);
+    for number in 1..=3 {
+        let sender = sender.clone();
+        let done = Box::new(move |outcome| sender.send(outcome).unwrap());
+        log.submit(append(group(number), 1, 0..1, 10), done);
+        assert_eq!(read_all(&log, group(number)).len(), 1);
+    }
+    log.set_corked(false);
+    assert!(receiver.iter().take(3).all(|outcome| outcome.is_ok()));
+}
