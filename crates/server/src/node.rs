@@ -22,6 +22,7 @@ mod issuer_keys;
 pub mod listen;
 mod listeners;
 mod log_file_check;
+mod memory;
 pub(crate) mod peer_calls;
 mod ports;
 pub mod preflight;

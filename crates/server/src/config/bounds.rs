@@ -53,7 +53,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("disk.renew_bytes_min", 0, BYTES_MAX),
     ("disk.renew_factor", 4, FACTOR_MAX),
     ("disk.renew_bytes_per_second", 1, BYTES_MAX),
-    ("disk.state_cache_bytes_max", 1 << 20, BYTES_MAX),
+    ("disk.state_cache_bytes_max", 0, BYTES_MAX),
     ("placement.interval_ms", 1, MS_MAX),
     ("placement.suspect_ms", 0, MS_MAX),
     ("placement.down_ms", 0, MS_MAX),
