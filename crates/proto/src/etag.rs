@@ -6,7 +6,17 @@ use crate::{FieldError, Reason};
 
 /// The etag of a version.
 pub fn of_version(version: Version) -> String {
-    format!("{:x}-{:x}", version.incarnation, version.revision)
+    // Each anchor of a response has one, and `format!` would grow its string twice.
+    let mut etag = String::with_capacity(25);
+    push_hex(&mut etag, version.incarnation.into());
+    etag.push('-');
+    push_hex(&mut etag, version.revision);
+    etag
+}
+
+fn push_hex(text: &mut String, number: u64) {
+    let digits = (0..=number.checked_ilog2().unwrap_or(0) / 4).rev();
+    text.extend(digits.filter_map(|at| char::from_digit((number >> (4 * at) & 15) as u32, 16)));
 }
 
 /// The version that an etag names; `None` for the empty etag, which demands nothing.
@@ -41,6 +51,13 @@ mod tests {
         fn a_version_comes_back_from_its_etag(incarnation: u32, revision: u64) {
             let version = Version { incarnation, revision };
             prop_assert_eq!(to_version(&of_version(version)), Ok(Some(version)));
+        }
+
+        #[test]
+        fn an_etag_is_two_hexadecimal_numbers(incarnation: u32, revision: u64, shift in 0..=64_u32) {
+            let revision = revision.checked_shr(shift).unwrap_or(0);
+            let etag = of_version(Version { incarnation, revision });
+            prop_assert_eq!(etag, format!("{incarnation:x}-{revision:x}"));
         }
 
         #[test]

@@ -98,6 +98,7 @@ impl<'a> ReadQuorum<'a> {
         #[cfg(debug_assertions)]
         let asked = mutate(replica, members, asked);
         let committed = own.committed.max(replica.shared.header.load().applied);
+        quorum.pending.reserve_exact(asked.len());
         for to in asked {
             let peer = live_peer(replica, members, to)?;
             let message = ConfirmTermMessage { to, term: own.term, membership, committed };

@@ -115,7 +115,7 @@ fn chunks(
     table: &RouteTable,
     writes: impl Iterator<Item = (Item, RoutedWrite)>,
 ) -> (Vec<Chunk>, Vec<Item>) {
-    let (mut chunks, mut unowned) = (Vec::<Chunk>::new(), Vec::new());
+    let (mut chunks, mut unowned) = (Vec::<Chunk>::with_capacity(1), Vec::new());
     for (item, RoutedWrite { key, operation, write }) in writes {
         let Some(shard) = table.of_key(key) else {
             unowned.push(item);

@@ -199,7 +199,7 @@ pub(super) async fn create_all(
 ) -> (Vec<Result<v1::Anchor, Failure>>, Contributions) {
     let mut all = Contributions::default();
     let mut results: Vec<Result<v1::Anchor, Failure>> = Vec::with_capacity(items.len());
-    let mut open = Vec::new();
+    let mut open = Vec::with_capacity(items.len());
     for (item, new) in items.into_iter().enumerate() {
         match new.and_then(|new| new.allowed(call)) {
             Ok(new) => {
