@@ -124,9 +124,18 @@ impl SummaryView {
         self
     }
 
-    /// Whether its scans skip cells of the public anchors.
-    pub(crate) fn is_narrowed(&self) -> bool {
-        self.summaries.public.narrowed.is_some()
+    /// Whether its scans skip cells of every tree that they read. A token's lists cannot skip any, so they
+    /// must have at most `listed_max` ids.
+    pub(crate) fn is_narrowed(&self, listed_max: usize) -> bool {
+        let Summaries { public, restricted } = &self.summaries;
+        let are_short = |(postings, lists): &(IdPostings, Vec<u64>)| {
+            let rest = |left: usize, list: &u64| {
+                left.checked_sub(postings.ids(*list, KeyRange::FULL, left + 1).len())
+            };
+            lists.iter().try_fold(listed_max, rest).is_some()
+        };
+        public.narrowed.is_some()
+            && self.lists.as_ref().map_or(restricted.narrowed.is_some(), are_short)
     }
 
     /// The summary of an anchor that the viewer's part of the index has named.

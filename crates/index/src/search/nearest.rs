@@ -113,7 +113,7 @@ pub fn search(
     let summaries = prefilter.is_selective().then(|| index.summaries(query.filter)).flatten();
     let summaries = summaries.map(|it| it.narrowed_to(account, prefilter, RARE_CELLS_MAX));
     let scan = || candidates(context, query, summaries.as_ref(), prefilter);
-    let is_narrowed = summaries.as_ref().is_some_and(SummaryView::is_narrowed);
+    let is_narrowed = summaries.as_ref().is_some_and(|it| it.is_narrowed(REJECTED_ROWS_MAX));
     let of_trees = match is_narrowed && has_few_candidates(scan())? {
         true => None,
         false => {

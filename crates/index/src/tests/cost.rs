@@ -92,6 +92,23 @@ fn a_nearest_search_for_a_rare_term_meets_no_other_anchor() {
 }
 
 #[test]
+fn a_term_that_only_restricted_anchors_have_is_not_rare_for_that() {
+    let mut world = World::new(ForestConfig::default());
+    for note in (0..NOTES).map(|number| note(number, NOTES)) {
+        world
+            .rows
+            .insert(note.id, Anchor { audience: ["creator".to_owned()].into(), ..note }.into());
+    }
+    world.restart();
+    let is_narrowed = |expression| {
+        let filter = filter(expression);
+        let summaries = world.index.summaries(&filter).unwrap();
+        summaries.narrowed_to(ACCOUNT, &Prefilter::new(&filter, None), 32).is_narrowed(256)
+    };
+    assert_eq!(["tags:'note'", "properties.asset = 7"].map(is_narrowed), [false, true]);
+}
+
+#[test]
 fn a_rare_term_is_looked_for_in_its_cells_alone() {
     let mut world = notes();
     let mut padded = note(9_000, NOTES);
