@@ -13,25 +13,25 @@ use crate::seams::Clock;
 const NO_SPACE_MIN: Duration = Duration::from_secs(1);
 /// It has space again after this long without a refusal. A replica tries several times a second.
 const NO_SPACE_REST: Duration = Duration::from_secs(2);
+/// After this long, the next change or health check removes a cork.
+const CORK_MAX: Duration = Duration::from_millis(5);
 
 /// Passes everything on to the log, and knows for how long the log has owed an answer.
 pub(crate) struct WatchedLog {
     log: Arc<dyn LogStore>,
     debt: Arc<Debt>,
-    is_corked: AtomicBool,
+    /// The monotonic time since which the log is corked.
+    corked_at: Mutex<Option<Duration>>,
     /// Whether a change has come while another was owed, since the log was last corked.
     has_overlapped: AtomicBool,
 }
 
-/// Keeps the log's writer asleep until it is dropped.
-pub(crate) struct Cork(Arc<WatchedLog>);
+/// Keeps the log's writer asleep until it is dropped, or has expired.
+pub(crate) struct Cork(Arc<WatchedLog>, Duration);
 
 impl Drop for Cork {
     fn drop(&mut self) {
-        // The disk has not been asked so far, however long a busy runtime has kept the cork.
-        self.0.debt.count_from_now();
-        self.0.log.set_corked(false);
-        self.0.is_corked.store(false, Ordering::Release);
+        self.0.uncork_if(|corked_at| corked_at == self.1);
     }
 }
 
@@ -68,20 +68,35 @@ impl WatchedLog {
     pub(crate) fn new(log: Arc<dyn LogStore>, clock: Arc<dyn Clock>) -> Self {
         let (changes, since_micros, refusals) = Default::default();
         let debt = Arc::new(Debt { clock, changes, since_micros, refusals });
-        Self { log, debt, is_corked: false.into(), has_overlapped: false.into() }
+        Self { log, debt, corked_at: Mutex::default(), has_overlapped: false.into() }
     }
 
     /// Corks the log if it is idle and more changes are likely to follow the next one. A lone writer's changes
     /// never overlap, so they never wait for a cork. And a log that owes something is never corked, so no cork
     /// hides a stall.
     pub(crate) fn cork(self: &Arc<Self>) -> Option<Cork> {
-        let corks = self.debt.changes.load(Ordering::Acquire) == 0
-            && self.has_overlapped.swap(false, Ordering::Relaxed)
-            && !self.is_corked.swap(true, Ordering::AcqRel);
+        let mut corked_at = self.corked_at.lock();
+        let corks = corked_at.is_none()
+            && self.debt.changes.load(Ordering::Acquire) == 0
+            && self.has_overlapped.swap(false, Ordering::Relaxed);
         corks.then(|| {
             self.log.set_corked(true);
-            Cork(Arc::clone(self))
+            Cork(Arc::clone(self), *corked_at.insert(self.debt.clock.monotonic()))
         })
+    }
+
+    fn uncork_if(&self, is_due: impl FnOnce(Duration) -> bool) {
+        let mut corked_at = self.corked_at.lock();
+        if corked_at.take_if(|at| is_due(*at)).is_some() {
+            // The disk has not been asked so far, however long a busy runtime has kept the cork.
+            self.debt.count_from_now();
+            self.log.set_corked(false);
+        }
+    }
+
+    /// The thread that holds a cork may be blocked, even by the disk.
+    fn expire_cork(&self) {
+        self.uncork_if(|at| CORK_MAX <= self.debt.clock.monotonic().saturating_sub(at));
     }
 
     /// Whether the log keeps refusing changes for lack of space. The disk may report free bytes all the
@@ -96,8 +111,8 @@ impl WatchedLog {
 
     /// How long the log has completed nothing although it owes something; zero if it does not.
     pub(crate) fn silent_for(&self) -> Duration {
-        if self.debt.changes.load(Ordering::Acquire) == 0 || self.is_corked.load(Ordering::Acquire)
-        {
+        self.expire_cork();
+        if self.debt.changes.load(Ordering::Acquire) == 0 {
             return Duration::ZERO;
         }
         let since = self.debt.since_micros.load(Ordering::Acquire);
@@ -111,6 +126,7 @@ impl LogLayer for WatchedLog {
     }
 
     fn submit_through(&self, write: LogWrite, done: Completion) {
+        self.expire_cork();
         // The time before the count: whoever looked in between would take the whole pause before this
         // change for silence. Should the last of the others complete in between, it notes the time.
         if self.debt.changes.load(Ordering::Acquire) == 0 {
@@ -240,8 +256,10 @@ mod tests {
         watched.submit(change(), Box::new(drop));
         clock.0.store(5_000, Ordering::Relaxed);
         assert_eq!(watched.silent_for(), Duration::ZERO);
-        drop(cork);
+        assert!(watched.corked_at.lock().is_none(), "the cork has expired");
         clock.0.store(5_600, Ordering::Relaxed);
+        assert_eq!(watched.silent_for().as_millis(), 600);
+        drop(cork);
         assert_eq!(watched.silent_for().as_millis(), 600);
     }
 
@@ -255,14 +273,14 @@ mod tests {
             let (submitter, watched) = (submitter.clone(), watched.clone());
             tokio::spawn(async move {
                 submitter.submit(change(), Box::new(drop)).await;
-                watched.is_corked.load(Ordering::Relaxed)
+                watched.corked_at.lock().is_some()
             })
         });
         assert_eq!(futures::future::try_join_all(groups).await.unwrap(), [true; 12]);
         for _ in 0..3 {
             tokio::task::yield_now().await;
         }
-        assert!(!watched.is_corked.load(Ordering::Relaxed));
+        assert!(watched.corked_at.lock().is_none());
     }
 
     #[test]
