@@ -148,8 +148,9 @@ pub struct DiskConfig {
     /// A compaction copies at most this many bytes of rows per second.
     pub renew_bytes_per_second: u64,
     /// The node caches at most this many bytes of the state's pages. The cache takes two to three times
-    /// as much memory. 0 means a sixteenth of the node's memory or of its container's limit, from 64 to 512 MiB.
-    pub state_cache_bytes_max: u64,
+    /// as much memory. If it is unset, it is 1/32 of the machine's memory or the container's limit, from 64
+    /// to 512 MiB.
+    pub state_cache_bytes_max: Option<u64>,
 }
 
 /// The key that opens the admin services, given at most one way. Without one they are closed.
@@ -304,7 +305,7 @@ impl Default for DiskConfig {
             // Freshly loaded, sled takes about twice what is in it.
             renew_factor: 6,
             renew_bytes_per_second: 16 << 20,
-            state_cache_bytes_max: 0,
+            state_cache_bytes_max: None,
         }
     }
 }
@@ -520,9 +521,6 @@ impl DiskConfig {
             let rule =
                 format!("must be above disk.almost_full_bytes plus disk.ballast_bytes ({needed})");
             return Err(wrong("disk.bytes_max", rule));
-        }
-        if (1..1 << 20).contains(&self.state_cache_bytes_max) {
-            return Err(wrong("disk.state_cache_bytes_max", "must be 0 or at least 1048576"));
         }
         Ok(())
     }

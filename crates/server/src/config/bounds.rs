@@ -53,7 +53,7 @@ const BOUNDS: &[(&str, u64, u64)] = &[
     ("disk.renew_bytes_min", 0, BYTES_MAX),
     ("disk.renew_factor", 4, FACTOR_MAX),
     ("disk.renew_bytes_per_second", 1, BYTES_MAX),
-    ("disk.state_cache_bytes_max", 0, BYTES_MAX),
+    ("disk.state_cache_bytes_max", 1 << 20, BYTES_MAX),
     ("placement.interval_ms", 1, MS_MAX),
     ("placement.suspect_ms", 0, MS_MAX),
     ("placement.down_ms", 0, MS_MAX),
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn every_numeric_setting_has_bounds() {
         let mut config = NodeConfig::default();
-        config.disk.bytes_max = Some(1);
+        (config.disk.bytes_max, config.disk.state_cache_bytes_max) = (Some(1), Some(1));
         let mut numeric = BTreeSet::new();
         for (section, table) in serde_json::to_value(config).unwrap().as_object().unwrap() {
             assert!(!table.is_number(), "{section} is in no section");

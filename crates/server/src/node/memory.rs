@@ -5,8 +5,8 @@ use std::path::Path;
 
 use crate::config::DiskConfig;
 
-/// The cache takes up to three times its size, and the indexes need the rest.
-const MEMORY_BYTES_PER_CACHE_BYTE: u64 = 16;
+/// The cache takes up to three times its size, and a compaction of the state has a second one.
+const MEMORY_BYTES_PER_CACHE_BYTE: u64 = 32;
 const CACHE_BYTES_MIN: u64 = 64 << 20;
 /// Several nodes may share a large machine, and nothing larger was measured.
 const CACHE_BYTES_MAX: u64 = 512 << 20;
@@ -14,8 +14,8 @@ const CACHE_BYTES_MAX: u64 = 512 << 20;
 /// The size of the state's cache: its setting, or else a share of the memory. `/proc` and `/sys` are below
 /// `root`. A system without them gets the smallest cache.
 pub(super) fn state_cache_bytes(disk: &DiskConfig, root: &Path) -> u64 {
-    if disk.state_cache_bytes_max != 0 {
-        return disk.state_cache_bytes_max;
+    if let Some(bytes) = disk.state_cache_bytes_max {
+        return bytes;
     }
     let memory = cgroup_limits(root).into_iter().chain(machine_bytes(root)).min().unwrap_or(0);
     (memory / MEMORY_BYTES_PER_CACHE_BYTE).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX)
@@ -56,7 +56,7 @@ mod tests {
 
     const MACHINE: (&str, &str) = ("proc/meminfo", "MemTotal:       67108864 kB\nMemFree: 1 kB\n");
 
-    fn cache_mib(setting: u64, files: &[(&str, &str)]) -> u64 {
+    fn cache_mib(setting: Option<u64>, files: &[(&str, &str)]) -> u64 {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = root.path().join(path);
@@ -69,11 +69,11 @@ mod tests {
 
     #[test]
     fn the_cache_follows_the_machine_unless_it_is_set() {
-        assert_eq!(cache_mib(0, &[]), 64);
-        assert_eq!(cache_mib(0, &[("proc/meminfo", "MemTotal: 524288 kB\n")]), 64);
-        assert_eq!(cache_mib(0, &[("proc/meminfo", "MemTotal: 2097152 kB\n")]), 128);
-        assert_eq!(cache_mib(0, &[MACHINE]), 512);
-        assert_eq!([8, 4_096].map(|mib| cache_mib(mib << 20, &[MACHINE])), [8, 4_096]);
+        assert_eq!(cache_mib(None, &[]), 64);
+        assert_eq!(cache_mib(None, &[("proc/meminfo", "MemTotal: 524288 kB\n")]), 64);
+        assert_eq!(cache_mib(None, &[("proc/meminfo", "MemTotal: 4194304 kB\n")]), 128);
+        assert_eq!(cache_mib(None, &[MACHINE]), 512);
+        assert_eq!([8, 4_096].map(|mib| cache_mib(Some(mib << 20), &[MACHINE])), [8, 4_096]);
     }
 
     #[test]
@@ -85,17 +85,17 @@ mod tests {
             ("sys/fs/cgroup/system.slice/anchorhold.service/memory.high", "6442450944\n"),
             ("sys/fs/cgroup/system.slice/memory.max", "4294967296\n"),
         ];
-        assert_eq!([cache_mib(0, &service[..4]), cache_mib(0, &service)], [384, 256]);
+        assert_eq!([cache_mib(None, &service[..4]), cache_mib(None, &service)], [192, 128]);
     }
 
     #[test]
     fn a_container_s_limit_counts_in_both_versions_of_cgroups() {
         let limited =
-            |groups, file| [MACHINE, ("proc/self/cgroup", groups), (file, "2147483648\n")];
-        assert_eq!(cache_mib(0, &limited("0::/\n", "sys/fs/cgroup/memory.max")), 128);
+            |groups, file| [MACHINE, ("proc/self/cgroup", groups), (file, "4294967296\n")];
+        assert_eq!(cache_mib(None, &limited("0::/\n", "sys/fs/cgroup/memory.max")), 128);
         let groups = "5:cpu,cpuacct:/docker/1f\n4:memory:/docker/1f\n0::/\n";
         assert_eq!(
-            cache_mib(0, &limited(groups, "sys/fs/cgroup/memory/memory.limit_in_bytes")),
+            cache_mib(None, &limited(groups, "sys/fs/cgroup/memory/memory.limit_in_bytes")),
             128
         );
     }
