@@ -11,6 +11,7 @@ mod folders;
 mod ignored_tests;
 mod layers;
 mod notices;
+mod optimize;
 mod release_check;
 mod releases;
 mod step;
@@ -23,14 +24,14 @@ use anyhow::Context as _;
 
 use crate::step::{Report, command, optional_command};
 
-const USAGE: &str =
-    "usage: cargo xtask <verify|fix|ignored-tests|dist|notices|previous-release|release-check|sim>
+const USAGE: &str = "usage: cargo xtask <COMMAND>
 
   verify   check the workspace; reads only. `verify --no-doc` leaves out rustdoc and the
            other checks of the long tier
   fix      format the code and apply what clippy can repair by itself
   ignored-tests [FILTER...]
            run the tests that `cargo test --workspace` leaves out, and name those that cannot run here
+  optimize build the binary that is shipped, and order its code by a profile: `optimize --help`
   dist     make a tarball, a Debian package and their checksums: `dist --help`
   notices  print the licences of the third-party software in the binary;
            with `--device TARGET`, in the device library for that Rust target
@@ -50,6 +51,17 @@ fn main() -> ExitCode {
         }
         Some("fix") => root().map(|root| fix(&root)),
         Some("ignored-tests") => root().map(|root| ignored_tests(&root)),
+        Some("optimize") if std::env::args().any(|argument| argument == "--help") => {
+            println!("{}", optimize::USAGE);
+            return ExitCode::SUCCESS;
+        }
+        Some("optimize") => match optimize::Options::parse(std::env::args().skip(2)) {
+            Ok(options) => root().map(|root| optimize::run(&root, &options)),
+            Err(error) => {
+                eprintln!("xtask: {error}\n\n{}", optimize::USAGE);
+                return ExitCode::from(2);
+            }
+        },
         Some("dist") if std::env::args().any(|argument| argument == "--help") => {
             println!("{}", dist::USAGE);
             return ExitCode::SUCCESS;
