@@ -15,11 +15,12 @@ use std::{env, fs, thread};
 use anyhow::{Context as _, bail, ensure};
 
 use self::tree::Tree;
-use crate::step::{Done, Report, cargo_for_release, command, output};
+use crate::optimize;
+use crate::step::{Done, Report, command, output};
 
 pub(crate) const USAGE: &str = "usage: cargo xtask dist [--binary FILE] [--out DIR] [--level N]
 
-  --binary FILE  pack this binary; without it, build one with `--profile dist`
+  --binary FILE  pack this binary as it is; without it, that of `cargo xtask optimize`
   --out DIR      where the packages go [default: target/packages]
   --level N      gzip level, from 1 (fast) to 9 (small) [default: 9]
 
@@ -73,21 +74,19 @@ struct Release<'a> {
 /// Runs `cargo xtask dist`.
 pub(crate) fn run(root: &Path, options: &Options) -> Report {
     let mut report = Report::default();
-    report.run("packages", || build_and_pack(root, options));
+    if options.binary.is_none() && cfg!(target_os = "linux") {
+        report = optimize::run(root, &optimize::Options::default());
+    }
+    if !report.has_failed() {
+        report.run("packages", || make_packages(root, options));
+    }
     report
 }
 
-fn build_and_pack(root: &Path, options: &Options) -> anyhow::Result<Done> {
+fn make_packages(root: &Path, options: &Options) -> anyhow::Result<Done> {
     ensure!(cfg!(target_os = "linux"), "packages are made on Linux only");
     let target = crate::target_dir(root);
-    let binary = match &options.binary {
-        Some(binary) => binary.clone(),
-        None => {
-            let arguments = ["build", "--locked", "--profile", "dist", "--package", "anchorhold"];
-            cargo_for_release(root, &arguments)?;
-            target.join("dist/anchorhold")
-        }
-    };
+    let binary = options.binary.clone().unwrap_or_else(|| optimize::shipped_binary(root));
     let printed = output(root, text(&binary)?, &["--version"])?;
     let version = printed.trim().strip_prefix("anchorhold ");
     let version = version.with_context(|| format!("{} is not anchorhold", binary.display()))?;

@@ -9,8 +9,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
-use crate::releases;
 use crate::step::{Done, Report, cargo_for_release, command, output};
+use crate::{optimize, releases};
 
 pub(crate) const USAGE: &str = "usage: cargo xtask release-check [OPTION...] [PART...]
 
@@ -22,15 +22,14 @@ pub(crate) const USAGE: &str = "usage: cargo xtask release-check [OPTION...] [PA
   --seed N             the seed of the scenarios; without it, a random one
   --only TEXT          run only the steps whose names contain TEXT; may be repeated
   --skip TEXT          leave out the steps whose names contain TEXT; may be repeated
-  --binary FILE        use this binary instead of building with `--profile dist`
+  --binary FILE        use this binary as it is, instead of that of `cargo xtask optimize`
   --chaos-binary FILE  use this binary instead of building with `--profile chaos`
 
 Without a part, all run. A step's name follows `==>` in the output. The part `long` always builds
 its own binaries.";
 
 const PARTS: [&str; 4] = ["figures", "scenarios", "soak", "long"];
-/// The binaries: what a scenario can do with the first, it does.
-const RELEASE: &str = "target/dist/anchorhold";
+/// For the scenarios that the shipped binary cannot run.
 const WITH_HOOKS: &str = "target/chaos/anchorhold";
 const SOAK_MINUTES: &str = "150";
 
@@ -191,8 +190,8 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
     if let Some(name) = missing.filter(|_| options.needs_inputs()) {
         bail!("the figures need {name}: see docs/internals/testing.md");
     }
-    build(root, options)?;
-    let built = root.join(RELEASE).to_string_lossy().into_owned();
+    let report = build(root, options)?;
+    let built = optimize::shipped_binary(root).to_string_lossy().into_owned();
     let runs = Runs {
         root,
         directory: format!("target/release-check/{}", options.seed),
@@ -200,7 +199,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
         release: options.binary.as_deref().unwrap_or(&built),
         with_hooks: options.chaos_binary.as_deref().unwrap_or(WITH_HOOKS),
     };
-    let mut steps = Steps { options, report: Report::default(), has_run: false };
+    let mut steps = Steps { options, report, has_run: false };
     if options.includes("figures") {
         for line in options.builds() {
             steps.report.run(line, || cargo_for_release(root, &Vec::from_iter(line.split(' '))));
@@ -248,20 +247,21 @@ impl Steps<'_> {
 }
 
 /// Builds the binaries that the parts need and no flag names. `.ci/run` builds its own.
-fn build(root: &Path, options: &Options) -> anyhow::Result<()> {
-    let build = |profile| {
-        cargo_for_release(root, &["build", "--locked", "--target-dir=target", "--profile", profile])
-    };
+fn build(root: &Path, options: &Options) -> anyhow::Result<Report> {
+    let mut report = Report::default();
     let has_scenarios = options.includes("scenarios");
     if options.binary.is_none() && (has_scenarios || options.includes("figures")) {
-        // What the packages and the image ship.
-        build("dist")?;
+        report = optimize::run(root, &optimize::Options::default());
+        ensure!(!report.has_failed(), "there is no binary to check");
     }
     if options.chaos_binary.is_none() && (has_scenarios || options.includes("soak")) {
         // Optimized, because scenarios have budgets. The part `long` reuses it.
-        build("chaos")?;
+        cargo_for_release(
+            root,
+            &["build", "--locked", "--target-dir=target", "--profile", "chaos"],
+        )?;
     }
-    Ok(())
+    Ok(report)
 }
 
 /// Replaces the word `BINARY`, and `$NAME` at the start of a path by that environment variable.

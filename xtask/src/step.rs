@@ -52,6 +52,10 @@ impl Report {
         }
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        !self.failed.is_empty()
+    }
+
     /// Prints the summary; the exit code is 1 if a step failed.
     pub(crate) fn close(self) -> ExitCode {
         eprintln!(
