@@ -54,7 +54,7 @@ jobs:
           SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
           export SOURCE_DATE_EPOCH
           docker run --rm --env SOURCE_DATE_EPOCH --volume "$PWD/dist:/dist" anchorhold-build \
-            target/debug/xtask dist --binary target/dist/anchorhold --out /dist
+            target/debug/xtask dist --binary target/optimized/anchorhold --out /dist
           # The release has one for all files.
           rm -f dist/SHA256SUMS
       - name: Install the Debian package and run the demo

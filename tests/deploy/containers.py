@@ -60,7 +60,7 @@ class Image:
         image = Image()
         for line in text.rpartition("\nFROM ")[2].splitlines()[1:]:
             match shlex.split(line, comments=True):
-                case ["COPY", "--from=build", "/source/target/dist/anchorhold", target]:
+                case ["COPY", "--from=build", "/source/target/optimized/anchorhold", target]:
                     image.files[target] = Path(os.environ["ANCHORHOLD_BINARY"])
                 case ["COPY", "--from=build", *_, "/usr/share/doc/anchorhold/"]:
                     pass

@@ -13,13 +13,13 @@ from containers import ROOT, run
 class BuildStage(unittest.TestCase):
     def setUp(self) -> None:
         self.source = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        for line in (ROOT / "deploy/docker/Dockerfile").read_text().splitlines():
+        text = (ROOT / "deploy/docker/Dockerfile").read_text().replace("\\\n", " ")
+        for line in text.splitlines():
             match shlex.split(line, comments=True):
                 case ["COPY", *sources, target]:
                     for source in sources:
                         self.copy(ROOT / source, self.source / target)
-                case ["RUN", "cargo", "build", *arguments]:
-                    self.arguments = arguments
+                case ["RUN", "cargo", "run", *_, "optimize"]:
                     return
         self.fail("the Dockerfile does not compile")
 
@@ -51,4 +51,5 @@ class BuildStage(unittest.TestCase):
 
     @unittest.skipUnless("ANCHORHOLD_LONG" in os.environ, "needs ANCHORHOLD_LONG=1")
     def test_it_compiles(self) -> None:
-        self.cargo("check", "--offline", f"--target-dir={ROOT}/target/ci/image", *self.arguments)
+        what = ["--profile=dist", "--package=anchorhold", "--package=xtask"]
+        self.cargo("check", "--frozen", f"--target-dir={ROOT}/target/ci/image", *what)
