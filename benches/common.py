@@ -19,14 +19,13 @@ def add_binary_option(options: argparse.ArgumentParser) -> None:
 
     def existing(path: str) -> str:
         if not pathlib.Path(path).is_file():
-            build = "cargo build --profile dist -p anchorhold"
-            raise argparse.ArgumentTypeError(f"{path} does not exist; run `{build}`")
+            raise argparse.ArgumentTypeError(f"{path} does not exist; run `cargo xtask optimize`")
         return path
 
     options.add_argument(
         "--binary",
         type=existing,
-        default=str(ROOT / "target/dist/anchorhold"),
+        default=str(ROOT / "target/optimized/anchorhold"),
         help="the anchorhold to measure (default: %(default)s)",
     )
 

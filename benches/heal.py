@@ -5,7 +5,7 @@ Runs a chaos scenario on six nodes in three zones: it stores maps of 500 kB, and
 while a zone dies, its replicas are rebuilt on the other nodes, and it returns. Small writes and
 resolves go on all the time. The run's invariants are checked as usual.
 
-    cargo build --profile dist -p anchorhold
+    cargo xtask optimize
     python3 benches/heal.py --maps 2000
 """
 

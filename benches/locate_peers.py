@@ -4,7 +4,7 @@
 """The 10 nearest anchors of a random place, beside PostGIS and Redis, and against brute force.
 
     python3 -m venv venv && venv/bin/pip install -r benches/requirements.txt
-    cargo build --profile dist -p anchorhold
+    cargo xtask optimize
     venv/bin/python benches/locate_peers.py
 
 Imports the same points into three Anchorhold nodes, and into PostGIS and Redis if they are

@@ -10,7 +10,7 @@ Starts three nodes on this machine with `anchorhold demo`, imports a million anc
 
 Everything listens on loopback, lives in one directory and is ended here.
 
-    cargo build --profile dist -p anchorhold
+    cargo xtask optimize
     python3 benches/node_recovery.py --anchors 1000000
 """
 

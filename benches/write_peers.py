@@ -9,7 +9,7 @@ etcd's does. CPU per write is that of all nodes together, and that of the busies
 decides on separate machines. With --previous-binary, each release is loaded by its own client.
 Everything listens on loopback, lives in a temporary directory and is ended here.
 
-    cargo build --profile dist -p anchorhold
+    cargo xtask optimize
     cargo build --release --manifest-path benches/etcd-writes/Cargo.toml   # needs protoc
     python3 benches/write_peers.py
 """
