@@ -2,7 +2,7 @@
 //! when it extends the map.
 
 use anchorhold_localization::{FeatureError, LandmarkMap};
-use anchorhold_mapping::extend_map;
+use anchorhold_mapping::{extend_map, thin_map};
 use nalgebra::Isometry3;
 
 use crate::convert::MapParts;
@@ -31,17 +31,10 @@ pub(crate) fn add_to_part(
     }
     let (part, count) = match (stored, added) {
         (Some(stored), Some(added)) => extend_map(&stored, &added, poses, room)?,
-        (Some(stored), None) => (prefix(&stored, room)?, 0),
-        (None, Some(added)) => (prefix(&added, room)?, added.len().min(room)),
+        (Some(stored), None) => (thin_map(&stored, room)?, 0),
+        (None, Some(added)) => (thin_map(&added, room)?, added.len().min(room)),
         (None, None) => return Ok(0),
     };
     parts.aliked = Some(part);
     Ok(count)
-}
-
-pub(crate) fn prefix(map: &LandmarkMap, count: usize) -> Result<LandmarkMap, FeatureError> {
-    let (kind, count) = (map.feature_kind(), count.min(map.len()));
-    let descriptors = map.descriptors()[..count * kind.size_bytes()].to_vec();
-    let directions = map.view_directions().iter().take(count).copied().collect();
-    LandmarkMap::of_kind(kind, map.positions()[..count].to_vec(), descriptors, directions)
 }

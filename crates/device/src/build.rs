@@ -12,14 +12,14 @@ use anchorhold_localization::{
 };
 use anchorhold_mapping::{
     MapError, Pair, Triangulated, View, candidate_pairs, choose_pairs,
-    drop_surroundings_before_jump, extend_map, mark_surroundings, triangulate,
+    drop_surroundings_before_jump, extend_map, mark_surroundings, thin_map, triangulate,
 };
 use anchorhold_proto::convert::vector_to_wire;
 use anchorhold_proto::limits::{BUILD_KEYPOINTS_MAX, FEATURE_MAP_BYTES_MAX, LANDMARK_MAP_FORMAT};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 use nalgebra::{Isometry3, Vector3};
 
-use crate::aliked_part::{add_to_part, prefix};
+use crate::aliked_part::add_to_part;
 use crate::convert::{
     BuildMapSpec, MapParts, TrackedFrame, build_map_from_wire, kind_to_wire, landmarks_max,
 };
@@ -41,6 +41,9 @@ const VIEW_ARC_DEG_MIN: f64 = 15.0;
 const SURROUNDINGS_FRAMES_MIN: usize = 8;
 /// A capture has this many frames on its arc, at most. Those beyond fill the map, also if they show the anchor.
 const ARC_FRAMES_MAX: usize = 16;
+/// The warning for an extension that has dropped stored landmarks.
+const THINNED: &str = "the map was full, so some of its landmarks were dropped, and a weak view may no \
+                       longer be found: map the place as several anchors";
 
 /// What the next step does, once all frames are extracted.
 enum Stage {
@@ -282,16 +285,15 @@ impl Build {
                 let landmarks = parts.aliked.as_ref().map_or(0, LandmarkMap::len);
                 return Ok((parts, landmarks, added));
             }
-            Some(stored) => (
-                extend_map(
-                    &stored.first,
-                    &map,
-                    poses,
-                    room.max(stored.first.len()).min(self.room),
-                )?,
-                stored.aliked,
-            ),
-            None => ((prefix(&map, room)?, map.len().min(room)), None),
+            Some(stored) => {
+                let room = room.max(stored.first.len()).min(self.room);
+                let (first, added) = extend_map(&stored.first, &map, poses, room)?;
+                if first.len() - added < stored.first.len() {
+                    self.warnings.push(THINNED.to_owned());
+                }
+                ((first, added), stored.aliked)
+            }
+            None => ((thin_map(&map, room)?, map.len().min(room)), None),
         };
         let landmarks = first.len();
         let mut parts = MapParts { first, aliked: stored_aliked, gravity };

@@ -1,19 +1,21 @@
 //! The `evidence` of Localize: the rays that a resolver carries from one frame to the next.
 //!
-//! Nodes keep no state, so the client holds it. It has an entry for each of the likeliest maps. A search
-//! replaces the entries of the maps that it tries, and passes the others on, whether their anchors exist or not.
+//! Nodes keep no state, so the client holds it. It has an entry for each of the likeliest maps, and for each
+//! earlier map of an extended one. A search replaces the entries of the maps that it tries, and passes the
+//! others on, whether their anchors exist or not.
 //!
 //! Invariants: it holds landmark indexes, and no position. Rays are authenticated and encrypted with a key
 //! from the map's content. So a caller without the map learns only their number, and a replaced map voids them.
 //!
 //! Not here: solving (`localization::sequence`), and using the solution (`search`).
 
+use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 use anchorhold_localization::sequence::{
     CHANCE_PLACES, NEW_INLIERS_MIN, PLACES_MIN, RAY_AGE_S_MAX, Ray,
 };
-use anchorhold_localization::{PreparedMap, Votes};
+use anchorhold_localization::{PreparedMap, Votes, visit};
 use anchorhold_model::{Anchor, AnchorId};
 use anchorhold_proto::v1::{self, ResolveHint};
 use bytes::Bytes;
@@ -21,8 +23,8 @@ use nalgebra::Vector3;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-/// Entries and bytes of a response, at most. A phone sends and receives them once a second.
-const ENTRIES_MAX: usize = 8;
+/// Anchors and bytes of a response, at most. A phone sends and receives them once a second.
+const ANCHORS_MAX: usize = 8;
 const RESPONSE_BYTES_MAX: usize = 4_096;
 /// Frames of an entry, at most, which keeps it below 2,100 bytes.
 const FRAMES_MAX: usize = 32;
@@ -77,8 +79,7 @@ impl Evidence {
         let mut given = Entries::decode(bytes).unwrap_or_default().entries;
         let is_recent = |frame: &FrameRays| (0.0..RAY_AGE_S_MAX).contains(&(time_s - frame.time_s));
         given.retain(|entry| entry.frames.last().is_some_and(is_recent));
-        given.truncate(ENTRIES_MAX);
-        Self { time_s, given }
+        Self { time_s, given: of_first_anchors(given) }
     }
 
     /// The time of the frame.
@@ -107,17 +108,14 @@ impl Evidence {
 
     /// The rays of an anchor, if they were made from this map.
     pub(crate) fn rays(&self, anchor: &Anchor, map: &PreparedMap) -> Vec<Ray> {
-        let id = anchor.id.to_string();
-        let Some(mut entry) = self.given.iter().find(|it| it.anchor_id == id).cloned() else {
-            return Vec::new();
-        };
-        let key = Key::new(anchor, map);
-        key.apply_keystream(&mut entry);
-        // Comparing hashes of the tags takes a time that says nothing about the right tag.
-        if Sha256::digest(&entry.tag) != Sha256::digest(key.tag(&entry.frames)) {
-            return Vec::new();
-        }
-        entry.frames.iter().flat_map(FrameRays::rays).collect()
+        let (id, key) = (anchor.id.to_string(), LazyCell::new(|| Key::new(anchor, map)));
+        let mut entries = self.given.iter().filter(|it| it.anchor_id == id).cloned();
+        let entry = entries.find_map(|mut entry| {
+            key.apply_keystream(&mut entry);
+            // Comparing hashes of the tags takes a time that says nothing about the right tag.
+            (Sha256::digest(&entry.tag) == Sha256::digest(key.tag(&entry.frames))).then_some(entry)
+        });
+        entry.iter().flat_map(|entry| &entry.frames).flat_map(FrameRays::rays).collect()
     }
 
     /// Sets `evidence`, `progress` and `hint`. `updates` are the `evidence` of all searches, one after the other.
@@ -129,22 +127,36 @@ impl Evidence {
         if let Some(best) = entries.iter().max_by_key(|entry| entry.places) {
             (response.progress, response.hint) = (best.progress(), best.hint(self.time_s).into());
         }
+        let updated = entries.len();
         for entry in self.given {
             let id = &entry.anchor_id;
-            if !trusted.contains(&id) && entries.iter().all(|it| it.anchor_id != *id) {
+            if !trusted.contains(&id) && entries[..updated].iter().all(|it| it.anchor_id != *id) {
                 entries.push(entry);
             }
         }
         entries.retain(|entry| !entry.frames.is_empty());
         entries.sort_by_cached_key(|entry| (Reverse(entry.places), entry.anchor_id.clone()));
         let mut bytes = Vec::new();
-        for entry in entries.into_iter().take(ENTRIES_MAX).map(|entry| encode(vec![entry])) {
+        for entry in of_first_anchors(entries).into_iter().map(|entry| encode(vec![entry])) {
             if bytes.len() + entry.len() <= RESPONSE_BYTES_MAX {
                 bytes.extend_from_slice(&entry);
             }
         }
         response.evidence = bytes.into();
     }
+}
+
+/// The entries of the first [`ANCHORS_MAX`] anchors, and of each no more than it can have maps.
+fn of_first_anchors(entries: Vec<Entry>) -> Vec<Entry> {
+    let (mut kept, mut anchors) = (Vec::<Entry>::new(), 0);
+    for entry in entries {
+        let others = kept.iter().filter(|it| it.anchor_id == entry.anchor_id).count();
+        if others <= visit::EARLIER_MAX && (0 < others || anchors < ANCHORS_MAX) {
+            anchors += usize::from(others == 0);
+            kept.push(entry);
+        }
+    }
+    kept
 }
 
 /// The new entry of a map that was tried. Entries are joined by appending their bytes.
@@ -173,6 +185,9 @@ impl Key {
         let secret = map.positions().iter().take(SECRET_LANDMARKS).flatten();
         secret.for_each(|coordinate| hash.update(coordinate.to_le_bytes()));
         hash.update(anchor.feature_map.as_ref().map_or([0; 32], |summary| summary.sha256));
+        if map.is_part() {
+            hash.update((map.len() as u64).to_le_bytes());
+        }
         Self(hash.finalize().into())
     }
 

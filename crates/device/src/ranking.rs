@@ -105,7 +105,7 @@ impl RankedSearch<'_, '_> {
         self.add_likely(&mut order);
         let findings = self.search.run_in_order(&order, misses_max, &|at| Some((self.load)(at)?.1));
         let tried = |at| (self.load)(at).expect("a map that was tried stays loaded");
-        search::respond(&findings, self.query, &tried, self.evidence, self.should_stop)
+        search::respond(self.search, &findings, self.query, &tried, self.evidence, self.should_stop)
     }
 
     /// Those of these candidates that still have a map, and their signatures. `None` if some are left for a

@@ -1,9 +1,10 @@
 //! Searches maps for a frame, and puts the findings into the API's form.
 
 use anchorhold_localization::sequence::{self, Step};
+use anchorhold_localization::visit::{self, Verdict};
 use anchorhold_localization::{
-    Candidate, Depth, Doubt, FeatureKind, Findings, Localization, LocalizeConfig, Query, Search,
-    Trust, Votes,
+    Candidate, Depth, Doubt, FeatureKind, Findings, FrameFault, Localization, LocalizeConfig,
+    Match, Miss, Query, Search, Trust, Votes,
 };
 use anchorhold_mapping::BLANK;
 use anchorhold_model::{Anchor, AnchorId};
@@ -42,11 +43,12 @@ pub fn run(
     should_stop: &dyn Fn() -> bool,
 ) -> Option<v1::LocalizeResponse> {
     let findings = search.run(&Vec::from_iter(maps.iter().map(|(_, map, votes)| (*map, *votes))));
-    respond(&findings, query, &|at| (maps[at].0, maps[at].1), evidence, should_stop)
+    respond(search, &findings, query, &|at| (maps[at].0, maps[at].1), evidence, should_stop)
 }
 
 /// Judges the findings of a search. `tried` gives the anchor and the map of each index in them.
 pub(crate) fn respond<'m>(
+    search: &Search<'_>,
     findings: &Findings,
     query: &Query,
     tried: &dyn Fn(usize) -> (&'m Anchor, Candidate<'m>),
@@ -58,20 +60,26 @@ pub(crate) fn respond<'m>(
     }
     // ALIKED also matches places that are only alike, and the limits were chosen for SIFT.
     let evidence = evidence.filter(|_| query.features().feature_kind() == FeatureKind::RootSift);
-    let mut judge = Judge { query, tried, findings, evidence, updates: Vec::new() };
+    let mut judge = Judge { search, query, evidence, should_stop, updates: Vec::new() };
+    let mut verdict_of = |at: usize, outcome| {
+        let (anchor, candidate) = tried(at);
+        judge.verdict(Tried { anchor, candidate, matches: matches_in(findings, at), outcome })
+    };
+    let (mut anchors, mut misses) = (Vec::new(), Vec::new());
     // Judging the first pose in a map takes tens of milliseconds.
     let in_time =
         findings.found.iter().enumerate().take_while(|(at, _)| *at == 0 || !should_stop());
-    let mut anchors = Vec::from_iter(in_time.map(|(_, (at, found))| judge.result(*at, found)));
+    for (_, (at, found)) in in_time {
+        let Verdict { pose, doubt } = verdict_of(*at, Ok(found));
+        anchors.extend(pose.map(|pose| to_wire(query, tried(*at), &pose, doubt)));
+    }
     let complete = !findings.stopped && anchors.len() == findings.found.len();
-    let mut misses = Vec::new();
     for (at, why) in &findings.misses {
-        let may_solve =
-            why.fault.is_none() && anchors.len() < Search::RESULTS_MAX && !should_stop();
-        let step = may_solve.then(|| judge.carry(*at, None)).flatten().unwrap_or_default();
+        let may_solve = anchors.len() < Search::RESULTS_MAX && !should_stop();
+        let verdict = if may_solve { verdict_of(*at, Err(why)) } else { Verdict::default() };
         let own = miss_to_wire(tried(*at).0.id, why);
-        match (step.trusted, step.doubt) {
-            (Some(found), _) => anchors.push(judge.to_wire(*at, &found, None)),
+        match (verdict.pose, verdict.doubt) {
+            (Some(found), doubt) => anchors.push(to_wire(query, tried(*at), &found, doubt)),
             (None, Some(doubt)) => {
                 let (reason, message) = (v1::MissReason::Inconsistent.into(), doubt.to_string());
                 misses.push(v1::LocalizeMiss { reason, message, ..own });
@@ -90,57 +98,99 @@ pub(crate) fn respond<'m>(
     })
 }
 
+fn matches_in(findings: &Findings, at: usize) -> Option<&[Match]> {
+    findings.matches.iter().find(|(tried, _)| *tried == at).map(|(_, matches)| &matches[..])
+}
+
+/// What a search has found in one map.
+#[derive(Clone, Copy)]
+struct Tried<'a> {
+    anchor: &'a Anchor,
+    candidate: Candidate<'a>,
+    /// `None` if the map is of another kind.
+    matches: Option<&'a [Match]>,
+    outcome: Result<&'a Localization, &'a Miss>,
+}
+
 /// Weighs what a frame gives by itself against what it gives with the frames before it.
-struct Judge<'a, 'm> {
+struct Judge<'a> {
+    search: &'a Search<'a>,
     query: &'a Query,
-    tried: &'a dyn Fn(usize) -> (&'m Anchor, Candidate<'m>),
-    findings: &'a Findings,
     evidence: Option<&'a Evidence>,
+    should_stop: &'a dyn Fn() -> bool,
     updates: Vec<u8>,
 }
 
-impl Judge<'_, '_> {
-    /// The result for a map in which the frame has a pose by itself.
-    fn result(&mut self, at: usize, single: &Localization) -> v1::LocalizedAnchor {
-        let step = self.carry(at, Some(single));
-        if let Some(found) = step.as_ref().and_then(|step| step.trusted.as_ref()) {
-            return self.to_wire(at, found, None);
+impl Judge<'_> {
+    /// The verdict in an anchor's map, and in that map as it was before it was extended.
+    fn verdict(&mut self, tried: Tried<'_>) -> Verdict {
+        let whole = self.in_one_map(tried);
+        let is_mirrored = tried.outcome.is_err_and(|why| why.fault == Some(FrameFault::Mirrored));
+        if is_mirrored || tried.matches.is_none() {
+            return whole;
         }
-        let doubt = Trust::of(self.query, (self.tried)(at).1.map, single).doubt;
-        let doubt = doubt.or_else(|| step.or_else(|| self.step(at, Some(single)))?.doubt);
-        self.to_wire(at, single, doubt)
+        let query = self.query;
+        let mut earlier =
+            |map: Candidate<'_>| self.in_earlier(tried.anchor, map).unwrap_or_default();
+        visit::choose(query, tried.candidate, whole, &mut earlier)
+    }
+
+    /// `None` if the search was stopped.
+    fn in_earlier(&mut self, anchor: &Anchor, candidate: Candidate<'_>) -> Option<Verdict> {
+        if (self.should_stop)() {
+            return None;
+        }
+        // Unlike `run`, this does not test a weak miss for a mirror image, which the whole map has done.
+        let findings = self.search.run_in_order(&[(0, Votes::default())], 1, &|_| Some(candidate));
+        let found = findings.found.first().map(|(_, found)| Ok(found));
+        let outcome = found.or_else(|| findings.misses.first().map(|(_, why)| Err(why)))?;
+        let matches = matches_in(&findings, 0);
+        Some(self.in_one_map(Tried { anchor, candidate, matches, outcome }))
+    }
+
+    fn in_one_map(&mut self, tried: Tried<'_>) -> Verdict {
+        if tried.outcome.is_err_and(|why| why.fault.is_some()) {
+            return Verdict::default();
+        }
+        let step = self.carry(tried);
+        if let Some(found) = step.as_ref().and_then(|step| step.trusted.clone()) {
+            return Verdict { pose: Some(found), doubt: None };
+        }
+        let Ok(single) = tried.outcome else {
+            return Verdict { pose: None, doubt: step.and_then(|step| step.doubt) };
+        };
+        let doubt = Trust::of(self.query, tried.candidate.map, single).doubt;
+        let doubt = doubt.or_else(|| step.or_else(|| self.step(tried))?.doubt);
+        Verdict { pose: Some(single.clone()), doubt }
     }
 
     /// Solves with the request's evidence, if it has any, and notes the update.
-    fn carry(&mut self, at: usize, single: Option<&Localization>) -> Option<Step> {
-        let step = self.evidence.and_then(|_| self.step(at, single))?;
-        let (anchor, Candidate { map, .. }) = (self.tried)(at);
-        self.updates.extend_from_slice(&evidence::update(anchor, map, &step.rays, step.places));
+    fn carry(&mut self, tried: Tried<'_>) -> Option<Step> {
+        let step = self.evidence.and_then(|_| self.step(tried))?;
+        let update = evidence::update(tried.anchor, tried.candidate.map, &step.rays, step.places);
+        self.updates.extend_from_slice(&update);
         Some(step)
     }
 
-    fn step(&self, at: usize, single: Option<&Localization>) -> Option<Step> {
-        let (anchor, candidate) = (self.tried)(at);
-        let (_, matches) = self.findings.matches.iter().find(|(tried, _)| *tried == at)?;
+    fn step(&self, Tried { anchor, candidate, matches, outcome }: Tried<'_>) -> Option<Step> {
         let earlier = self.evidence.map(|it| (it.rays(anchor, candidate.map), it.time_s()));
         let (rays, time_s) = earlier.unwrap_or_default();
-        sequence::step(self.query, candidate, matches, single, &rays, time_s)
+        sequence::step(self.query, candidate, matches?, outcome.ok(), &rays, time_s)
     }
+}
 
-    fn to_wire(
-        &self,
-        at: usize,
-        found: &Localization,
-        doubt: Option<Doubt>,
-    ) -> v1::LocalizedAnchor {
-        let (anchor, Candidate { map, .. }) = (self.tried)(at);
-        v1::LocalizedAnchor {
-            map_share_in_view: Trust::share_in_view(self.query, map, found),
-            trusted: doubt.is_none(),
-            warning: doubt.map(|doubt| doubt.to_string()).unwrap_or_default(),
-            descriptor_kind: kind_to_wire(self.query.features().feature_kind()),
-            ..localization_to_wire(anchor, found)
-        }
+fn to_wire(
+    query: &Query,
+    (anchor, Candidate { map, .. }): (&Anchor, Candidate<'_>),
+    found: &Localization,
+    doubt: Option<Doubt>,
+) -> v1::LocalizedAnchor {
+    v1::LocalizedAnchor {
+        map_share_in_view: Trust::share_in_view(query, map, found),
+        trusted: doubt.is_none(),
+        warning: doubt.map(|doubt| doubt.to_string()).unwrap_or_default(),
+        descriptor_kind: kind_to_wire(query.features().feature_kind()),
+        ..localization_to_wire(anchor, found)
     }
 }
 

@@ -4,8 +4,8 @@
 //! [`localize()`] takes a photo's features (a [`Query`]) and an anchor's landmarks (a
 //! [`PreparedMap`]) and gives the camera's pose, or the reason why not; a [`Search`] does so
 //! for many maps, and [`Trust`] says whether a pose is safe to show. [`sequence`] solves several
-//! tracked frames together. Everything here is derived state: built from records, never replicated, thrown
-//! away at will.
+//! tracked frames together, and [`visit`] judges a frame in an extended map. Everything here is derived
+//! state: built from records, never replicated, thrown away at will.
 //!
 //! Invariants: no clock, no IO, no async, no randomness but from a seed. Equal calls give equal
 //! answers, whatever the order in which merges ran.

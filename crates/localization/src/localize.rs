@@ -226,7 +226,7 @@ impl<'a> Attempt<'a> {
         if is_tracked {
             frame::check_focal_length(&problem, &fit)?;
         }
-        verify::check_coverage(self, &problem, matches, &fit)?;
+        verify::check_coverage(self, &problem, &fit)?;
         Ok(describe(&problem, matches, &fit, &covariance))
     }
 

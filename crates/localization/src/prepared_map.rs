@@ -1,5 +1,6 @@
 //! A map in the form in which it is searched: what a server caches.
 
+use std::ops::Range;
 use std::sync::OnceLock;
 
 use nalgebra::Vector3;
@@ -10,19 +11,14 @@ use crate::matching::{DescriptorIndex, Descriptors};
 use crate::trust::repeats;
 use crate::{sequence, visit};
 
-/// A pose rests on the earliest visits that together have one in this many of its inliers.
-const INLIERS_PER_EARLY_INLIER: usize = 3;
-/// Inliers from which those visits are estimated, at most.
-const INLIER_SAMPLE_MAX: usize = 64;
-/// Two landmarks are at one spot if a camera sees them within this angle.
-const BESIDE_DEG: f64 = 2.0;
-
 /// A [`LandmarkMap`] with the index of its descriptors.
 pub struct PreparedMap {
     positions: Vec<[f32; 3]>,
     view_directions: Vec<[i8; 3]>,
-    has_visits: bool,
     index: DescriptorIndex,
+    /// The map as it was before later visits, the oldest first.
+    earlier: Vec<PreparedMap>,
+    is_part: bool,
     /// Searched when a pose is first found in the map.
     repeats: OnceLock<Vec<Vector3<f64>>>,
     place_side_m: OnceLock<f64>,
@@ -35,18 +31,42 @@ impl PreparedMap {
     pub fn new(map: LandmarkMap) -> Self {
         let index = DescriptorIndex::of(Descriptors::new(map.feature_kind(), map.descriptors()));
         let (positions, mut view_directions) = map.into_geometry();
-        let has_visits = visit::are_declared(&view_directions);
-        if has_visits {
-            view_directions[0] = [0; 3];
+        let mut starts = visit::starts(&view_directions);
+        if visit::EARLIER_MAX < starts.len() {
+            starts.drain(1..=starts.len() - visit::EARLIER_MAX);
         }
+        view_directions.iter_mut().filter(|it| **it == visit::START).for_each(|it| *it = [0; 3]);
+        let whole = Self::of(positions, view_directions, index);
+        Self { earlier: starts.into_iter().map(|start| whole.part(0..start)).collect(), ..whole }
+    }
+
+    fn of(positions: Vec<[f32; 3]>, view_directions: Vec<[i8; 3]>, index: DescriptorIndex) -> Self {
         Self {
             positions,
             view_directions,
-            has_visits,
             index,
+            earlier: Vec::new(),
+            is_part: false,
             repeats: OnceLock::new(),
             place_side_m: OnceLock::new(),
         }
+    }
+
+    /// A map of these landmarks. Only for a map with visits, which has view directions.
+    pub(crate) fn part(&self, landmarks: Range<usize>) -> Self {
+        let index = DescriptorIndex::of(self.index.targets().select(landmarks.clone()));
+        let positions = self.positions[landmarks.clone()].to_vec();
+        let view_directions = self.view_directions[landmarks].to_vec();
+        Self { is_part: true, ..Self::of(positions, view_directions, index) }
+    }
+
+    pub(crate) fn earlier(&self) -> &[Self] {
+        &self.earlier
+    }
+
+    /// Whether it is one of the earlier maps that [`visit::choose`] has judged.
+    pub fn is_part(&self) -> bool {
+        self.is_part
     }
 
     /// The kind of its descriptors.
@@ -92,6 +112,7 @@ impl PreparedMap {
             + self.positions.capacity() * size_of::<[f32; 3]>()
             + self.view_directions.capacity() * size_of::<[i8; 3]>()
             + self.index.size_bytes()
+            + self.earlier.iter().map(Self::size_bytes).sum::<usize>()
     }
 
     pub(crate) fn repeats(&self) -> &[Vector3<f64>] {
@@ -105,36 +126,6 @@ impl PreparedMap {
     /// The unit vector towards the cameras that mapped a landmark, if it is known.
     pub(crate) fn view_direction(&self, landmark: usize) -> Option<Vector3<f64>> {
         Vector3::from(self.view_directions.get(landmark)?.map(f64::from)).try_normalize(0.0)
-    }
-
-    /// The visit that added a landmark, if its view direction is known.
-    pub(crate) fn visit(&self, landmark: usize) -> Option<u8> {
-        let visit = visit::of(*self.view_directions.get(landmark)?)?;
-        Some(if self.has_visits { visit } else { 0 })
-    }
-
-    /// The last visit that a camera at `center` with these inliers rests on. Its pose may be judged as before
-    /// later ones were added.
-    pub(crate) fn last_visit_of(&self, inliers: &[usize], center: &Vector3<f64>) -> u8 {
-        if !self.has_visits {
-            return 0;
-        }
-        let sample = inliers.iter().step_by(inliers.len().div_ceil(INLIER_SAMPLE_MAX).max(1));
-        let visit = |&it: &usize| self.visit(it).or_else(|| self.first_visit_beside(it, center));
-        let mut visits = Vec::from_iter(sample.map(|it| visit(it).unwrap_or(visit::LAST)));
-        visits.sort_unstable();
-        let early = visits.len().div_ceil(INLIERS_PER_EARLY_INLIER);
-        visits[..early].last().copied().unwrap_or(visit::LAST)
-    }
-
-    /// A landmark without a view direction stands in for an earlier one at its spot. This is that one's visit.
-    fn first_visit_beside(&self, landmark: usize, center: &Vector3<f64>) -> Option<u8> {
-        let axis = (self.position(landmark) - center).normalize() / BESIDE_DEG.to_radians().cos();
-        let is_beside = |&other: &usize| {
-            let ray = self.position(other) - center;
-            ray.norm_squared() < ray.dot(&axis) * ray.dot(&axis).abs()
-        };
-        (0..self.len()).filter(is_beside).filter_map(|other| self.visit(other)).min()
     }
 
     pub(crate) fn position(&self, landmark: usize) -> Vector3<f64> {

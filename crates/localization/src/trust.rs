@@ -15,7 +15,7 @@ use nalgebra::{Isometry3, Translation3, Vector3};
 use self::keypoint_grid::KeypointGrid;
 use crate::pose::median;
 use crate::random::scattered;
-use crate::{Camera, FeatureKind, Localization, PreparedMap, Query, check_tracked_frame, visit};
+use crate::{Camera, FeatureKind, Localization, PreparedMap, Query, check_tracked_frame};
 
 /// A pose with fewer inliers is not trusted: wrong ones with up to 20 have passed every other test.
 const INLIERS_MIN: usize = 25;
@@ -169,9 +169,6 @@ pub(crate) fn is_in_view(query: &Query, map: &PreparedMap, found: &Localization)
 
 /// Whether the frame matches enough of the landmarks that the pose sees from where they were mapped. At a
 /// like door further along a corridor, only the door matches. A map without view directions passes.
-///
-/// An extended map passes if it does without its latest visits and their inliers, or if the inliers of one
-/// visit suffice for any visit. All inliers against one visit's landmarks would let like doors pass.
 pub(crate) fn recognizes_enough(query: &Query, map: &PreparedMap, found: &Localization) -> bool {
     let camera = refined_camera(query, found);
     let (sight, pose) = (Sight { query, map, camera: &camera }, &found.anchor_from_camera);
@@ -179,29 +176,8 @@ pub(crate) fn recognizes_enough(query: &Query, map: &PreparedMap, found: &Locali
     let faced = (0..map.len()).filter(|landmark| {
         map.view_cosine(*landmark, &pose.translation.vector).is_some_and(|it| cosine_min < it)
     });
-    if RECOGNIZED_INLIERS <= inliers {
-        return true;
-    }
-    let matched = Vec::from_iter(found.inliers.iter().map(|(_, landmark)| *landmark));
-    let expected = by_visit(map, sight.project(pose, faced).into_iter().map(|seen| seen.0));
-    let first = usize::from(map.last_visit_of(&matched, &pose.translation.vector));
-    let own = by_visit(map, matched.into_iter());
-    let suffice = |inliers: usize, expected: usize| expected <= EXPECTED_PER_INLIER_MAX * inliers;
-    let passes_up_to = |last: usize| {
-        suffice(inliers - own[last + 1..].iter().sum::<usize>(), expected[..=last].iter().sum())
-    };
-    let most = |counts: &[usize]| counts.iter().copied().max().unwrap_or(0);
-    (first..own.len()).any(passes_up_to) || suffice(most(&own), most(&expected))
-}
-
-/// How many of these landmarks each visit has added. Those without a view direction are not counted.
-fn by_visit(
-    map: &PreparedMap,
-    landmarks: impl Iterator<Item = usize>,
-) -> [usize; visit::LAST as usize + 1] {
-    let mut counts = [0; visit::LAST as usize + 1];
-    landmarks.filter_map(|it| map.visit(it)).for_each(|visit| counts[usize::from(visit)] += 1);
-    counts
+    RECOGNIZED_INLIERS <= inliers
+        || sight.project(pose, faced).len() <= EXPECTED_PER_INLIER_MAX * inliers
 }
 
 /// Whether the image also fits the pose when that is shifted by a repeat.

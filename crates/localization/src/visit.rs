@@ -1,77 +1,156 @@
-//! Records which visit added a landmark to a map, in the length of its view direction.
+//! Keeps an extended map from losing what resolved before it was extended.
 //!
-//! The tests against look-alikes compare a pose's inliers with the landmarks that it has in view. Without
-//! the visits, each extension would raise that number, and a weak frame that resolved before would fail.
+//! Added landmarks take matches from the earlier ones, add rival poses, and raise what the tests against
+//! look-alikes expect. So each visit's landmarks follow those of the earlier visits, and the first of them
+//! is marked by [`START`]. The map as it was before a visit is then a prefix, with the same landmark indexes,
+//! and [`choose`] judges a frame in it too.
 //!
-//! Only a map that begins with the [`DECLARATION`] has visits. In any other, a length means nothing.
+//! Releases up to 0.7.0 read such a map as one visit, in which the marked landmarks have a wrong direction.
 //!
-//! The first visit is 0, and its directions have the usual length of 127. Those of visit 1 have the length
-//! 62, and each further visit has 2 less. Every release normalizes a direction before it uses it, so older
-//! ones read such a map as one visit, in which one landmark has a wrong direction.
+//! Not here: judging a frame in one map (`localize`, `trust`, `sequence`), and writing visits (`mapping`).
 
-use nalgebra::Vector3;
+use nalgebra::Isometry3;
 
-/// Stands in place of the first landmark's view direction, which is then unknown. No valid direction is like
-/// it: its length is 221, and that of a mean of unit vectors is at most 127.
-pub const DECLARATION: [i8; 3] = [-128, 127, -128];
-/// Later visits share this number. Its directions have the length 32, and are still within 1.6°.
-pub const LAST: u8 = 16;
-const LENGTH_STEP: f64 = 2.0;
-/// Of visit 1, plus one step.
-const LENGTH_BASE: f64 = 64.0;
+use crate::pose::median;
+use crate::{Candidate, Doubt, Localization, LocalizeConfig, PreparedMap, Query, localize};
 
-/// Whether the lengths of a map's view directions are visits.
-pub fn are_declared(view_directions: &[[i8; 3]]) -> bool {
-    view_directions.first() == Some(&DECLARATION)
+/// Stands in place of the view direction of a later visit's first landmark, which is then unknown. No valid
+/// direction is like it: its length is 221, and that of a mean of unit vectors is at most 127.
+pub const START: [i8; 3] = [-128, 127, -128];
+/// Earlier maps in which a frame is judged, at most: the hosted one, and the latest others.
+pub const EARLIER_MAX: usize = 3;
+
+/// Two poses agree if they see a pose's inliers within this median angle of each other.
+const AGREEMENT_DEG: f64 = 1.0;
+/// The later one is then taken if it has this many times the inliers. With fewer it is as likely to be worse.
+const REPLACING_FACTOR: usize = 2;
+/// Two poses are at two places from this angle on, or this share of the viewing distance apart. Extending never
+/// moves a visit that far, so the error of a visit does not explain it.
+pub const OTHER_PLACE_DEG: f64 = 15.0;
+/// See [`OTHER_PLACE_DEG`].
+pub const OTHER_PLACE_SHIFT_SHARE: f64 = 0.5;
+/// A frame may show another place if that has this share of the inliers. It needs more if the extended map
+/// finds the earlier pose too: there the matches that both places have cancel out, and the rest decides.
+const LOOK_ALIKE_SHARE_MIN: f64 = 0.5;
+const OUTVOTED_LOOK_ALIKE_SHARE_MIN: f64 = 0.9;
+
+/// A frame's pose in one map. It is trusted unless there is a doubt.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Verdict {
+    /// `None` for a miss.
+    pub pose: Option<Localization>,
+    /// Why the pose is not trusted, or why there is none.
+    pub doubt: Option<Doubt>,
 }
 
-/// The visit of a landmark with this view direction, in a map that declares visits.
-/// `None` if the direction is unknown.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
-pub fn of(view_direction: [i8; 3]) -> Option<u8> {
-    let length = Vector3::from(view_direction.map(f64::from)).norm();
-    let visit = ((LENGTH_BASE - length) / LENGTH_STEP + 0.5) as u8;
-    (![[0; 3], DECLARATION].contains(&view_direction)).then_some(if visit <= LAST {
-        visit
-    } else {
-        0
-    })
+impl Verdict {
+    /// The pose, if it is trusted.
+    pub fn trusted(&self) -> Option<&Localization> {
+        self.pose.as_ref().filter(|_| self.doubt.is_none())
+    }
 }
 
-/// The view direction as that of a landmark of `visit`. An unknown direction stays unknown.
-#[expect(clippy::cast_possible_truncation, reason = "the components are at most 127")]
-pub fn marked(view_direction: [i8; 3], visit: u8) -> [i8; 3] {
-    let length = match visit.min(LAST) {
-        0 => f64::from(i8::MAX),
-        later => LENGTH_BASE - LENGTH_STEP * f64::from(later),
+/// The index of the first landmark of each visit but the first, ascending.
+pub fn starts(view_directions: &[[i8; 3]]) -> Vec<usize> {
+    (1..view_directions.len()).filter(|&at| view_directions[at] == START).collect()
+}
+
+/// The verdict on a frame that holds for a map which may have been extended.
+///
+/// * `whole`: the verdict in the whole of `candidate`.
+/// * `judge`: gives the verdict in an earlier map. It is called for each, so at most [`EARLIER_MAX`] times.
+///
+/// A trusted pose of an earlier map stands, unless the next map trusts one that agrees with it and has twice
+/// the inliers, or the landmarks that the next map added show that the frame may be at another place. If no
+/// pose is left, the result is `whole`.
+pub fn choose(
+    query: &Query,
+    candidate: Candidate<'_>,
+    whole: Verdict,
+    judge: &mut dyn FnMut(Candidate<'_>) -> Verdict,
+) -> Verdict {
+    let earlier = candidate.map.earlier().iter();
+    let earlier = earlier.map(|map| (map, judge(Candidate { map, ..candidate })));
+    let (mut held, mut start) = (Verdict::default(), 0);
+    for (map, next) in earlier.chain([(candidate.map, whole)]) {
+        let extended = Candidate { map, ..candidate };
+        if !held.trusted().is_some_and(|found| stands(query, found, (extended, start), &next)) {
+            held = next;
+        }
+        start = map.len();
+    }
+    held
+}
+
+/// Whether a trusted pose stands against the verdict in a map that has added the landmarks from `start` on.
+fn stands(
+    query: &Query,
+    found: &Localization,
+    (Candidate { map, gravity }, start): (Candidate<'_>, usize),
+    next: &Verdict,
+) -> bool {
+    let agrees = next.pose.as_ref().is_some_and(|it| gap(map, found, it).angle_deg < AGREEMENT_DEG);
+    if let Some(later) = next.trusted().filter(|_| agrees) {
+        return later.inliers.len() < REPLACING_FACTOR * found.inliers.len();
+    }
+    let added = map.part(start..map.len());
+    let Ok(rival) = localize(query, &added, gravity, &LocalizeConfig::default(), 0) else {
+        return true;
     };
-    let unit = Vector3::from(view_direction.map(f64::from)).try_normalize(0.0).unwrap_or_default();
-    <[f64; 3]>::from(unit * length).map(|component| component.round() as i8)
+    let Gap { angle_deg, shift_share } = gap(map, found, &rival);
+    let is_elsewhere = OTHER_PLACE_DEG <= angle_deg || OTHER_PLACE_SHIFT_SHARE <= shift_share;
+    // A rival on other keypoints is an object that only the visit has mapped, and that was moved since.
+    let is_shared = |(own, _): &(usize, usize)| rival.inliers.iter().any(|it| it.0 == *own);
+    let share_min = if agrees { OUTVOTED_LOOK_ALIKE_SHARE_MIN } else { LOOK_ALIKE_SHARE_MIN };
+    // That is a like door, or furniture that was moved out of view: no map tells which.
+    let is_look_alike = is_elsewhere
+        && share_min * found.inliers.len() as f64 <= rival.inliers.len() as f64
+        && found.inliers.iter().any(is_shared);
+    !is_look_alike
+}
+
+/// How far two poses are apart, as the inliers of one show it.
+struct Gap {
+    /// The median angle between the two bearings of an inlier.
+    angle_deg: f64,
+    /// The distance between the cameras over the inliers' median distance.
+    shift_share: f64,
+}
+
+fn gap(map: &PreparedMap, found: &Localization, other: &Localization) -> Gap {
+    let (own, other) = (&found.anchor_from_camera, &other.anchor_from_camera);
+    let seen = |pose: &Isometry3<f64>, landmark: usize| {
+        pose.inverse_transform_point(&map.position(landmark).into()).coords
+    };
+    let landmarks = || found.inliers.iter().map(|(_, landmark)| *landmark);
+    let angle_rad = median(landmarks().map(|it| seen(own, it).angle(&seen(other, it))).collect());
+    let distance_m = median(landmarks().map(|it| seen(own, it).norm()).collect());
+    let shift_m = (own.translation.vector - other.translation.vector).norm();
+    Gap { angle_deg: angle_rad.to_degrees(), shift_share: shift_m / distance_m }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Random;
+    use crate::{DescriptorKind, LandmarkMap};
 
-    #[test]
-    fn a_direction_keeps_its_visit_and_its_bearing() {
-        let (mut random, vector) = (Random::new(1), |it: [i8; 3]| Vector3::from(it.map(f64::from)));
-        for _ in 0..2_000 {
-            let direction = marked([0; 3].map(|_| random.next().to_le_bytes()[0].cast_signed()), 0);
-            for visit in 0..=LAST + 1 {
-                let stored = marked(direction, visit);
-                assert_eq!(of(stored), Some(visit.min(LAST)), "{stored:?}");
-                assert!(vector(stored).angle(&vector(direction)).to_degrees() < 1.6, "{stored:?}");
-            }
+    fn earlier_lengths(starts: &[usize]) -> Vec<usize> {
+        let mut directions = vec![[0, 0, 127]; 10];
+        for &at in starts {
+            directions[at] = START;
         }
+        let map =
+            LandmarkMap::new(DescriptorKind::Orb, vec![[0.0; 3]; 10], vec![0; 320], directions);
+        let map = PreparedMap::new(map.unwrap());
+        assert!(starts.iter().all(|&at| map.view_direction(at).is_none()));
+        map.earlier().iter().map(PreparedMap::len).collect()
     }
 
     #[test]
-    fn other_lengths_are_of_the_first_visit_and_zeros_of_none() {
-        for direction in [[0, 0, 1], [0, 30, 0], [64, 0, 0], [0, -100, 0], [-128; 3]] {
-            assert_eq!(of(direction), Some(0), "{direction:?}");
-        }
-        assert_eq!(of(marked([0; 3], 1)), None);
+    fn the_earlier_maps_are_the_hosted_one_and_the_latest_two() {
+        assert_eq!(earlier_lengths(&[]), [0; 0]);
+        assert_eq!(earlier_lengths(&[0]), [0; 0]);
+        assert_eq!(earlier_lengths(&[4, 9]), [4, 9]);
+        assert_eq!(earlier_lengths(&[2, 3, 5, 7, 8]), [2, 7, 8]);
     }
 }

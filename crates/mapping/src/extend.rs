@@ -2,8 +2,8 @@
 //!
 //! A landmark that is in a map twice fails the ratio test of matching, and the test against
 //! look-alikes expects both copies. So duplicates are left out. A new landmark beside a stored one, as
-//! in other light, gets no view direction, which keeps that test from counting both. The other new ones
-//! are marked with their [`visit`].
+//! in other light, gets no view direction, which keeps that test from counting both. New landmarks
+//! follow the stored ones as a [`visit`], so a frame can still be judged in the map as it was.
 
 mod align;
 mod consent;
@@ -11,11 +11,16 @@ mod overlap;
 
 use std::cell::LazyCell;
 
-use anchorhold_localization::{FeatureError, LandmarkMap, PreparedMap, visit};
+use anchorhold_localization::{FeatureError, FeatureKind, LandmarkMap, PreparedMap, visit};
 use nalgebra::Isometry3;
 
 use self::consent::Pairs;
 use self::overlap::Overlap;
+
+/// A map with room for one in this many of its landmarks keeps all that it has.
+const LANDMARKS_PER_FREE_MAX: usize = 16;
+/// A smaller map needs fewer inliers to be trusted. So visits that are thinned to less join the next one.
+const EARLIER_LANDMARKS_MIN: usize = 350;
 
 /// A map of at most `landmarks_max` landmarks of both maps, and how many of them are from `added`.
 ///
@@ -23,8 +28,8 @@ use self::overlap::Overlap;
 /// already has is left out, so the count can be 0. If `stored` shows that `added` is a little out of
 /// place, that is corrected first. Furniture that was moved within view stays where `stored` has it.
 ///
-/// If not all fit, each map keeps a prefix of at least half of the room. The two are
-/// interleaved, so that a prefix of the result covers every visit when it is extended again.
+/// If not all fit, `added` gets the room that is left. Only if that is less than a sixteenth, it gets up to
+/// half, and `stored` is thinned as by [`thin_map`].
 ///
 /// # Errors
 /// If the maps' descriptors are of different kinds.
@@ -39,53 +44,88 @@ pub fn extend_map(
     let (added, poses) = aligned.as_ref().map_or((added, poses), |(map, poses)| (map, poses));
     let overlap = Overlap::new((stored, &prepared), added, poses);
     let new = without_displaced((stored, &prepared), added, poses, &overlap)?;
-    let room = landmarks_max.saturating_sub(stored.len()).max(landmarks_max / 2);
-    let added_count = new.len().min(room);
-    let stored_count = stored.len().min(landmarks_max - added_count);
-    let direction = |map: &LandmarkMap, index: usize| {
-        let direction = map.view_directions().get(index).filter(|it| **it != visit::DECLARATION);
-        direction.copied().unwrap_or_default()
-    };
+    let free = landmarks_max.saturating_sub(stored.len());
+    let is_full = free < landmarks_max / LANDMARKS_PER_FREE_MAX;
+    let added_count = new.len().min(if is_full { landmarks_max / 2 } else { free });
     // The visit's copy of a landmark is left out, so the stored one is among the last to be cut.
-    let is_seen_again = overlap.seen_again();
-    let (mut kept, rest): (Vec<_>, Vec<_>) =
-        (0..stored.len()).partition(|&index| index < landmarks_max / 2 || is_seen_again[index]);
-    kept.extend(rest);
-    kept.truncate(stored_count);
-    kept.sort_unstable();
-    let (mut order, mut is_free) = (Vec::new(), vec![false; stored.len()]);
-    for (rank, &index) in kept.iter().enumerate() {
-        order.push((rank as f64 / stored_count as f64, stored, index, direction(stored, index)));
+    let (mut kept, is_seen_again) = (by_priority(stored), overlap.seen_again());
+    kept[stored.len().min(landmarks_max / 2)..].sort_by_key(|&index| !is_seen_again[index]);
+    kept.truncate(landmarks_max - added_count);
+    let mut is_free = vec![false; stored.len()];
+    for &index in &kept {
         is_free[index] = true;
     }
-    // Each stored landmark that stays is counted in place of one new one, so a pose expects as many
-    // landmarks as the denser visit has there.
-    let has_visits = visit::are_declared(stored.view_directions());
-    let visits = stored.view_directions().iter().filter_map(|it| visit::of(*it));
-    let last_visit = visits.max().filter(|_| has_visits);
-    let marked = |index: usize| visit::marked(direction(added, index), last_visit.unwrap_or(0) + 1);
+    let mut joined = Landmarks::kept_of(stored, kept);
     for (rank, &index) in new[..added_count].iter().enumerate() {
+        // Each stored landmark that stays is counted in place of one new one, so a pose expects as many
+        // landmarks as the denser visit has there.
         let take = |other: usize| std::mem::take(&mut is_free[other]);
-        let view = if overlap.neighbors(index).any(take) { [0; 3] } else { marked(index) };
-        order.push((rank as f64 / added_count as f64, added, index, view));
+        let view =
+            if overlap.neighbors(index).any(take) { [0; 3] } else { direction(added, index) };
+        joined.push(added, index, if rank == 0 { visit::START } else { view });
     }
-    let is_marked = has_visits || order[stored_count..].iter().any(|it| it.3 != [0; 3]);
-    if is_marked && !has_visits {
-        // A mean direction may be short, and must not become a later visit.
-        let short = order[..stored_count].iter_mut().filter(|it| visit::of(it.3) > Some(0));
-        short.for_each(|it| it.3 = visit::marked(it.3, 0));
+    Ok((joined.into_map(stored.feature_kind())?, added_count))
+}
+
+/// At most `landmarks_max` of a map's landmarks. Each visit keeps the same share, and its first ones.
+///
+/// # Errors
+/// If `landmarks_max` is 0.
+pub fn thin_map(map: &LandmarkMap, landmarks_max: usize) -> Result<LandmarkMap, FeatureError> {
+    if map.len() <= landmarks_max {
+        return Ok(map.clone());
     }
-    order.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let (mut positions, mut descriptors, mut directions) = (Vec::new(), Vec::new(), Vec::new());
-    for (_, map, index, view) in order {
-        positions.push(map.positions()[index]);
-        descriptors.extend_from_slice(map.descriptor(index));
-        directions.push(if is_marked && directions.is_empty() { visit::DECLARATION } else { view });
+    let mut kept = by_priority(map);
+    kept.truncate(landmarks_max);
+    Landmarks::kept_of(map, kept).into_map(map.feature_kind())
+}
+
+/// A map's landmarks in an order of which every prefix has the same share of each visit.
+fn by_priority(map: &LandmarkMap) -> Vec<usize> {
+    let bounds = [vec![0], visit::starts(map.view_directions()), vec![map.len()]].concat();
+    let shares = bounds.windows(2).flat_map(|visit| {
+        let count = visit[1] - visit[0];
+        (0..count).map(move |rank| rank as f64 / count as f64)
+    });
+    let (shares, mut order) = (Vec::from_iter(shares), Vec::from_iter(0..map.len()));
+    order.sort_by(|a, b| shares[*a].total_cmp(&shares[*b]));
+    order
+}
+
+fn direction(map: &LandmarkMap, index: usize) -> [i8; 3] {
+    map.view_directions().get(index).copied().unwrap_or_default()
+}
+
+/// The columns of a map that is being put together.
+#[derive(Default)]
+struct Landmarks {
+    positions: Vec<[f32; 3]>,
+    descriptors: Vec<u8>,
+    directions: Vec<[i8; 3]>,
+}
+
+impl Landmarks {
+    /// These landmarks of a map, in the map's order.
+    fn kept_of(map: &LandmarkMap, mut kept: Vec<usize>) -> Self {
+        kept.sort_unstable();
+        let mut landmarks = Self::default();
+        for (rank, index) in kept.into_iter().enumerate() {
+            let view = direction(map, index);
+            let is_joined = view == visit::START && rank < index.min(EARLIER_LANDMARKS_MIN);
+            landmarks.push(map, index, if is_joined { [0; 3] } else { view });
+        }
+        landmarks
     }
-    Ok((
-        LandmarkMap::of_kind(stored.feature_kind(), positions, descriptors, directions)?,
-        added_count,
-    ))
+
+    fn push(&mut self, map: &LandmarkMap, index: usize, direction: [i8; 3]) {
+        self.positions.push(map.positions()[index]);
+        self.descriptors.extend_from_slice(map.descriptor(index));
+        self.directions.push(direction);
+    }
+
+    fn into_map(self, kind: FeatureKind) -> Result<LandmarkMap, FeatureError> {
+        LandmarkMap::of_kind(kind, self.positions, self.descriptors, self.directions)
+    }
 }
 
 /// The visit's new landmarks, without those that the stored map has at the place from which they were moved.
@@ -149,12 +189,13 @@ mod tests {
     fn other_light_is_added_once_for_each_side_and_expected_only_beyond_what_stays() {
         let front = |number, landmarks| seen_from([0, 0, 127], &visit(number, landmarks));
         let sizes = |map: &LandmarkMap| {
-            [map.len(), map.view_directions().iter().filter(|it| **it != [0; 3]).count()]
+            let is_known = |it: &&[i8; 3]| ![[0; 3], visit::START].contains(it);
+            [map.len(), map.view_directions().iter().filter(is_known).count()]
         };
         let (both, _) = extend(&front(0, 30), front(1, 20));
         assert_eq!(sizes(&both), [50, 30]);
         assert_eq!(extend(&both, front(1, 20)).0, both);
-        assert_eq!(sizes(&extend(&both, seen_from([64, 0, 110], &visit(1, 20))).0), [70, 50]);
+        assert_eq!(sizes(&extend(&both, seen_from([64, 0, 110], &visit(1, 20))).0), [70, 49]);
         assert_eq!(sizes(&extend(&front(0, 20), front(1, 30)).0), [50, 30]);
         let (full, _) = extend(&front(0, 100), front(1, 100));
         assert_eq!([sizes(&full), sizes(&extend(&full, front(2, 100)).0)], [[100, 50]; 2]);
@@ -187,12 +228,11 @@ mod tests {
 
     #[test]
     fn a_new_landmark_keeps_its_view_direction_only_beyond_15_degrees_from_its_neighbor() {
-        let stored = seen_from([0, 0, 127], &visit(0, 1));
+        let stored = seen_from([0, 0, 127], &visit(0, 2));
         let [at_14_deg, at_16_deg] = [[31, 0, 123], [35, 0, 122]];
-        let marked = [visit::DECLARATION, visit::marked(at_16_deg, 1)];
-        for (direction, kept) in [(at_14_deg, [[0, 0, 127], [0; 3]]), (at_16_deg, marked)] {
-            let (both, _) = extend(&stored, seen_from(direction, &visit(1, 1)));
-            assert_eq!(both.view_directions(), kept);
+        for (direction, kept) in [(at_14_deg, [0; 3]), (at_16_deg, at_16_deg)] {
+            let (both, _) = extend(&stored, seen_from(direction, &visit(1, 2)));
+            assert_eq!(both.view_directions()[2..], [visit::START, kept]);
         }
     }
 
@@ -204,11 +244,24 @@ mod tests {
     }
 
     #[test]
-    fn short_view_directions_of_a_map_without_visits_stay_in_the_first_visit() {
-        let side = seen_from([90, 0, 90], &visit(1, 1));
-        let (both, _) = extend(&seen_from([0, 0, 57], &visit(0, 2)), side);
-        let expected = [visit::DECLARATION, visit::marked([90, 0, 90], 1), [0, 0, 127]];
-        assert_eq!(both.view_directions(), expected);
+    fn a_map_with_a_sixteenth_of_its_room_left_stays_as_it_is_before_the_new_visit() {
+        let stored = seen_from([0, 0, 57], &visit(0, 94));
+        let (both, added) = extend(&stored, visit(1, 60));
+        assert_eq!((added, visit::starts(both.view_directions())), (6, vec![94]));
+        assert_eq!(both.positions()[..94], *stored.positions());
+        assert_eq!(both.view_directions()[..94], *stored.view_directions());
+        assert_eq!(counts(&extend(&visit(0, 95), visit(1, 60)).0), [50, 50, 0]);
+    }
+
+    #[test]
+    fn thinning_keeps_the_visits_but_leaves_no_small_earlier_map() {
+        let mut directions = vec![[0; 3]; 2_000];
+        (directions[800], directions[1_600]) = (visit::START, visit::START);
+        let (positions, descriptors) = (vec![[0.0; 3]; 2_000], vec![0; 32 * 2_000]);
+        let map =
+            LandmarkMap::new(DescriptorKind::Orb, positions, descriptors, directions).unwrap();
+        let starts = |count| visit::starts(thin_map(&map, count).unwrap().view_directions());
+        assert_eq!([starts(1_000), starts(500)], [vec![400, 800], vec![400]]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use anchorhold_device::convert::landmark_map_to_wire;
 use anchorhold_localization::synthetic::{Layout, Recipe, Scene};
-use anchorhold_localization::{Features, Gravity, LandmarkMap, Query};
+use anchorhold_localization::{Features, Gravity, LandmarkMap, Query, visit};
 use anchorhold_proto::v1::{self, ResolveHint};
 use bytes::Bytes;
 use nalgebra::{Isometry3, Vector3};
@@ -16,6 +16,14 @@ fn recipe(layout: Layout) -> Recipe {
 
 /// The anchor is 5 m ahead of the camera, and `shift_m` aside.
 fn host(number: u32, scene: &Scene, shift_m: f64) -> Hosted {
+    host_map(number, &map_of(scene, shift_m))
+}
+
+fn host_map(number: u32, map: &LandmarkMap) -> Hosted {
+    Hosted::new(number, landmark_map_to_wire(map, Gravity::new(Vector3::y().into()).ok()))
+}
+
+fn map_of(scene: &Scene, shift_m: f64) -> LandmarkMap {
     let moved = Isometry3::translation(shift_m, 0.0, -5.0) * scene.anchor_from_camera.inverse();
     let positions = scene
         .map
@@ -23,8 +31,7 @@ fn host(number: u32, scene: &Scene, shift_m: f64) -> Hosted {
         .iter()
         .map(|at| moved.cast::<f32>().transform_point(&(*at).into()).into());
     let rows = scene.map.descriptors().to_vec();
-    let map = LandmarkMap::new(scene.map.kind(), positions.collect(), rows, Vec::new()).unwrap();
-    Hosted::new(number, landmark_map_to_wire(&map, Gravity::new(Vector3::y().into()).ok()))
+    LandmarkMap::new(scene.map.kind(), positions.collect(), rows, Vec::new()).unwrap()
 }
 
 /// Each frame has ten other keypoints of the scene, which are too few for a pose.
@@ -55,6 +62,27 @@ fn progress_rises_until_a_trusted_pose_clears_the_evidence() {
     let third = see(&hosted, &scene, 3, &elsewhere.evidence);
     assert!(third.anchors[0].trusted && third.evidence.is_empty() && third.misses.is_empty());
     assert!(see(&hosted, &scene, 31, &second.evidence).anchors.is_empty());
+}
+
+#[test]
+fn the_map_before_a_visit_keeps_evidence_of_its_own_and_gives_its_pose_as_soon() {
+    let scene = recipe(Layout::Room).scene(1).unwrap();
+    let (first, other) = (map_of(&scene, 0.0), host(1, &scene, 0.0));
+    // The visit has every landmark again, 20 cm aside, so the whole map matches none.
+    let positions = [first.positions(), map_of(&scene, 0.2).positions()].concat();
+    let mut directions = vec![[0; 3]; positions.len()];
+    directions[first.len()] = visit::START;
+    let grown =
+        LandmarkMap::new(first.kind(), positions, first.descriptors().repeat(2), directions);
+    let [before, after] = [first, grown.unwrap()].map(|map| {
+        let hosted = host_map(0, &map);
+        // A search that does not try the map passes its entries on.
+        let evidence = see(&other, &scene, 2, &after_two_frames(&hosted, &scene)).evidence;
+        let found = see(&hosted, &scene, 3, &evidence).anchors.remove(0);
+        (found.trusted, found.tracking_from_anchor, found.inlier_landmarks)
+    });
+    assert!(before.0);
+    assert_eq!(before, after);
 }
 
 #[test]

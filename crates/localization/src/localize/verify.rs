@@ -134,7 +134,6 @@ pub(super) fn check_precision(
 pub(super) fn check_coverage(
     attempt: &Attempt<'_>,
     problem: &Problem<'_>,
-    matches: &[Match],
     fit: &Fit,
 ) -> Result<(), Rejection> {
     let (map, camera, pose) = (attempt.map, problem.camera, &fit.pose);
@@ -150,10 +149,8 @@ pub(super) fn check_coverage(
     };
     let facing =
         |&at: &usize| map.view_cosine(at, &pose.centre).is_none_or(|c| c > EXPECTED_COSINE_MIN);
-    let matched = Vec::from_iter(fit.inliers.iter().map(|&at| matches[at].target));
-    let last = map.last_visit_of(&matched, &pose.centre);
-    let counted = (0..map.len()).filter(|&at| map.visit(at).is_none_or(|visit| visit <= last));
-    let projected = counted.filter(facing).filter_map(|at| pose.project(camera, &map.position(at)));
+    let projected =
+        (0..map.len()).filter(facing).filter_map(|at| pose.project(camera, &map.position(at)));
     let landmarks = histogram(&mut projected.filter(|&pixel| camera.contains(pixel)));
     let keypoints = attempt.query.features().keypoints().iter();
     let keypoints = histogram(&mut keypoints.map(|pixel| pixel.map(f64::from)));

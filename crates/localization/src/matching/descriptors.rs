@@ -80,7 +80,7 @@ impl Descriptors {
     }
 
     pub(crate) fn select(&self, indexes: impl Iterator<Item = usize>) -> Self {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(indexes.size_hint().0 * self.kind().size_bytes());
         indexes.for_each(|index| bytes.extend_from_slice(self.row(index)));
         Self { kind: self.kind, bytes }
     }

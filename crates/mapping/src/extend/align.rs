@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use anchorhold_localization::{
-    FeatureError, Features, LandmarkMap, LocalizeConfig, PreparedMap, Query, Trust, localize,
+    FeatureError, Features, LandmarkMap, LocalizeConfig, PreparedMap, Query, Trust, localize, visit,
 };
 use nalgebra::{Isometry3, Point3, Vector3};
 
@@ -26,9 +26,9 @@ const KEYPOINTS_MAX: usize = 2_000;
 const SIDE_DEG_MAX: f32 = 30.0;
 /// The median angle between the two copies of a landmark at which they count as displaced. Below it duplicates
 /// are found anyway. Above it the camera may have seen a look-alike.
-const OFFSET_DEG: std::ops::Range<f64> = 1.0..15.0;
+const OFFSET_DEG: std::ops::Range<f64> = 1.0..visit::OTHER_PLACE_DEG;
 /// So it may if it is moved by over this share of its viewing distance, as to a like door along a corridor.
-const SHIFT_SHARE_MAX: f64 = 0.5;
+const SHIFT_SHARE_MAX: f64 = visit::OTHER_PLACE_SHIFT_SHARE;
 /// An object is still at its place if the visit has duplicates of this share of its landmarks.
 const STILL_THERE_SHARE: f64 = 0.05;
 

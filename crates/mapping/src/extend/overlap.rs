@@ -167,6 +167,6 @@ pub(super) fn camera_of(
 }
 
 pub(super) fn view_direction(map: &LandmarkMap, landmark: usize) -> Option<Vector3<f32>> {
-    let direction = map.view_directions().get(landmark).filter(|it| **it != visit::DECLARATION)?;
+    let direction = map.view_directions().get(landmark).filter(|it| **it != visit::START)?;
     Vector3::from(direction.map(f32::from)).try_normalize(0.0)
 }

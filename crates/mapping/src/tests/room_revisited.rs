@@ -4,8 +4,9 @@
 
 use std::ops::Range;
 
-use anchorhold_localization::DescriptorKind;
 use anchorhold_localization::synthetic::descriptors;
+use anchorhold_localization::visit::{Verdict, choose, starts};
+use anchorhold_localization::{Candidate, DescriptorKind};
 
 use super::*;
 use crate::numbers::to_f32;
@@ -78,9 +79,14 @@ fn pass(things: &Things, stops_m: &[f64], off_m: f64) -> Triangulated {
 fn error_cm(map: &LandmarkMap, things: &Things, x_m: f64) -> Option<usize> {
     let (map, pose) = (PreparedMap::new(map.clone()), facing(x_m));
     let query = Query::new(seen(things, &pose), camera(320, 240), 0.0, None).unwrap();
-    let found = localize(&query, &map, None, &LocalizeConfig::default(), 0).ok()?;
-    let error_m = pose.inv_mul(&found.anchor_from_camera).translation.vector.norm();
-    Trust::of(&query, &map, &found).trusted.then(|| numbers::to_usize(100.0 * error_m))
+    let mut judge = |Candidate { map, .. }: Candidate<'_>| {
+        let pose = localize(&query, map, None, &LocalizeConfig::default(), 0).ok();
+        Verdict { doubt: pose.as_ref().and_then(|found| Trust::of(&query, map, found).doubt), pose }
+    };
+    let whole = Candidate { map: &map, gravity: None };
+    let verdict = choose(&query, whole, judge(whole), &mut judge);
+    let error_m = pose.inv_mul(&verdict.trusted()?.anchor_from_camera).translation.vector.norm();
+    Some(numbers::to_usize(100.0 * error_m))
 }
 
 fn is_right(map: &LandmarkMap, things: &Things, x_m: f64) -> bool {
@@ -100,6 +106,27 @@ fn check_kept(first: &LandmarkMap, grown: &LandmarkMap, moved_m: f64, case: &str
             assert!(is_kept, "{case}: at {x_m} m with the cart at {moved_m} m: {error_cm:?}");
         }
     }
+}
+
+/// Each place of these rooms that was right is still so. Some are not if the visits are taken for one.
+#[track_caller]
+fn check_none_lost(first: &LandmarkMap, grown: &LandmarkMap, rooms: &[Things]) {
+    let (positions, descriptors) = (grown.positions().to_vec(), grown.descriptors().to_vec());
+    let mut directions = grown.view_directions().to_vec();
+    for start in starts(grown.view_directions()) {
+        directions[start] = [0; 3];
+    }
+    let merged = LandmarkMap::new(grown.kind(), positions, descriptors, directions).unwrap();
+    let mut lost_if_merged = 0;
+    for (number, things) in rooms.iter().enumerate() {
+        let places = [-0.8, 0.0, 0.8, 1.6, CART_X_M];
+        for x_m in places.into_iter().filter(|x_m| is_right(first, things, *x_m)) {
+            let error_cm = error_cm(grown, things, x_m);
+            assert!(error_cm.is_some_and(|it| it <= 2), "room {number} at {x_m} m: {error_cm:?}");
+            lost_if_merged += usize::from(!is_right(&merged, things, x_m));
+        }
+    }
+    assert!(0 < lost_if_merged);
 }
 
 fn hosted() -> LandmarkMap {
@@ -206,6 +233,53 @@ fn a_cart_that_is_moved_far_and_pushed_back_costs_no_place() {
     let grown = extended(hosted(), &pass(&room(0.8), &[0.0, 3.0, NEW_WALL_X_M], 0.0));
     for x_m in [0.0, 1.2, 1.6, CART_X_M, NEW_WALL_X_M] {
         assert!(is_right(&grown, &room(0.0), x_m), "at {x_m} m");
+    }
+}
+
+#[test]
+fn a_cart_that_is_mapped_twice_costs_no_place_that_shows_more_than_the_cart() {
+    let first = hosted();
+    let grown = extended(first.clone(), &pass(&room(4.0), &[0.0, NEW_WALL_X_M], 0.0));
+    assert!(first.len() + 1_000 < grown.len());
+    check_none_lost(&first, &grown, &[room(0.0), room(4.0), room(0.3)]);
+    // The first map takes the cart for one that has not moved.
+    assert!(error_cm(&first, &room(4.0), NEW_WALL_X_M).is_some_and(|it| 390 < it));
+    assert!(error_cm(&grown, &room(4.0), NEW_WALL_X_M).is_none_or(|it| it <= 2));
+    // Alone it could stand at either place.
+    assert_eq!(error_cm(&grown, &cart(0.0), CART_X_M), None);
+}
+
+#[test]
+fn a_cart_that_only_the_visit_has_mapped_costs_no_place_to_which_it_is_pushed() {
+    let first = pass(&old_wall(), &[0.0], 0.0).map;
+    let grown = extended(first.clone(), &pass(&room(4.0), &[0.0, NEW_WALL_X_M], 0.0));
+    check_none_lost(&first, &grown, &[room(-1.5), room(0.0)]);
+}
+
+#[test]
+fn a_visit_that_a_sofa_or_an_object_around_the_anchor_has_moved_costs_no_place() {
+    for [left, right] in [[1.4, 4.2], [-0.5, 0.5]] {
+        let object =
+            |moved_m: f64| things(500..1_100, [left + moved_m, right + moved_m], [0.0, 0.5]);
+        let middle_m = f64::midpoint(left, right);
+        let first = pass(&[old_wall(), object(0.0)].concat(), &[0.0, middle_m + 0.1], 0.0).map;
+        // The visit is at night, when it does not recognize the old wall.
+        let night = things(2_000..2_900, [-1.4, 1.4], [-0.3, 0.0]);
+        let seen = [night.clone(), object(0.2), new_wall()].concat();
+        let grown =
+            extended(first.clone(), &pass(&seen, &[0.0, middle_m + 0.1, NEW_WALL_X_M], 0.0));
+        let dusk = [&old_wall()[..200], &night].concat();
+        let rooms = [
+            [old_wall(), object(0.0)].concat(),
+            [old_wall(), object(0.2)].concat(),
+            [old_wall(), night].concat(),
+            [dusk.clone(), object(0.0)].concat(),
+            dusk,
+        ];
+        check_none_lost(&first, &grown, &rooms);
+        // Nothing told the visit's pose from a wrong one, so what it added is off by the object's move.
+        let error_cm = error_cm(&grown, &new_wall(), NEW_WALL_X_M);
+        assert!(error_cm.is_some_and(|it| (18..=22).contains(&it)), "{error_cm:?}");
     }
 }
 

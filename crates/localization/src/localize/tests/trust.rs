@@ -115,61 +115,6 @@ fn of_two_tiles_that_fit_alike_a_tracked_frame_gets_the_one_that_shows_the_ancho
 }
 
 #[test]
-fn a_later_visit_raises_no_demand_and_its_inliers_do_not_count_without_its_landmarks() {
-    // The landmarks and the inliers of two visits.
-    for ([first, second], inliers, is_refused) in [
-        ([560, 1_400], [30, 0], false),
-        ([560, 1_400], [30, 8], false),
-        ([560, 560], [0, 30], false),
-        ([560, 560], [15, 15], true),
-        ([700, 300], [30, 0], true),
-        ([60, 1_400], [5, 25], true),
-    ] {
-        let mut case = Case::new(&room(first + second, 0), 1);
-        case.directions[first..].iter_mut().for_each(|it| *it = crate::visit::marked(*it, 1));
-        case.directions[0] = crate::visit::DECLARATION;
-        let (mut found, mut left) = (case.run().unwrap(), inliers);
-        found.inliers.retain(|(_, landmark)| {
-            let left: &mut usize = &mut left[usize::from(first <= *landmark)];
-            left.checked_sub(1).map(|fewer| *left = fewer).is_some()
-        });
-        let doubt = Trust::of(&case.query(), &case.map(), &found).doubt;
-        assert_eq!(
-            doubt,
-            is_refused.then_some(Doubt::LookAlike),
-            "{inliers:?} of {first}, {second}"
-        );
-    }
-}
-
-/// The doubt about a pose whose inliers are 30 of the landmarks from `first` to 100 after it.
-fn doubt_with_30_inliers(case: &Case, first: usize) -> Option<Doubt> {
-    let mut found = case.run().unwrap();
-    found.inliers.retain(|(_, landmark)| (first..first + 100).contains(landmark));
-    found.inliers.truncate(30);
-    assert_eq!(found.inliers.len(), 30);
-    Trust::of(&case.query(), &case.map(), &found).doubt
-}
-
-#[test]
-fn short_view_directions_are_no_visit_unless_the_map_declares_it() {
-    let mut case = Case::new(&room(1_500, 0), 1);
-    case.directions[100..].iter_mut().for_each(|it| *it = crate::visit::marked(*it, 3));
-    assert_eq!(doubt_with_30_inliers(&case, 0), Some(Doubt::LookAlike));
-    case.directions[0] = crate::visit::DECLARATION;
-    assert_eq!(doubt_with_30_inliers(&case, 0), None);
-}
-
-#[test]
-fn inliers_without_view_directions_do_not_escape_the_later_visit_that_they_lie_in() {
-    let mut case = Case::new(&room(1_500, 0), 1);
-    case.directions.iter_mut().for_each(|it| *it = crate::visit::marked(*it, 1));
-    case.directions[..101].fill([0; 3]);
-    case.directions[0] = crate::visit::DECLARATION;
-    assert_eq!(doubt_with_30_inliers(&case, 1), Some(Doubt::LookAlike));
-}
-
-#[test]
 fn a_pose_needs_a_twentieth_of_the_landmarks_that_it_expects_or_40() {
     for (landmarks, inliers, is_refused) in
         [(560, 30, false), (700, 30, true), (2_000, 39, true), (2_000, 40, false)]
