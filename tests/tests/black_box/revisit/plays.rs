@@ -307,20 +307,27 @@ async fn in_real_corridors_no_anchor_is_drawn_at_a_like_door() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_BUILDING and ANCHORHOLD_WALK"]
-async fn extended_maps_draw_nothing_wrong_and_as_much_as_hosted_ones_must() {
+async fn extended_maps_draw_nothing_wrong_and_lose_no_play_of_the_hosted_ones() {
     let cluster = shared().await;
     let client = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
     for (recording, right_min) in [(CORRIDOR, 12), (LOUNGE, 32)] {
-        let (walk, mut tally) = (Walk::read(recording), Tally::default());
+        let (walk, [mut hosted, mut extended]) = (Walk::read(recording), <[Tally; 2]>::default());
         for anchor in walk.anchors() {
             let id = walk.host(&client, anchor).await;
+            let resolver = || Resolver::new(&client, by_id(&id), Axes::OpenCv);
+            for _ in 0..walk.recording.plays {
+                walk.play(resolver(), anchor, 0.0, &mut hosted).await;
+            }
             walk.extend(&client, anchor, &id).await;
             for _ in 0..walk.recording.plays {
-                let resolver = Resolver::new(&client, by_id(&id), Axes::OpenCv);
-                walk.play(resolver, anchor, 0.0, &mut tally).await;
+                walk.play(resolver(), anchor, 0.0, &mut extended).await;
             }
         }
-        println!("{}: {} plays, {tally:?}", walk.recording.name, tally.right());
-        assert!(right_min <= tally.right());
+        for (name, tally) in [("hosted", &hosted), ("extended", &extended)] {
+            println!("{}, {name}: {} plays, {tally:?}", walk.recording.name, tally.right());
+        }
+        let mut plays = hosted.marks.chars().zip(extended.marks.chars());
+        assert_eq!(plays.position(|(before, after)| before == '+' && after != '+'), None);
+        assert!(right_min <= hosted.right());
     }
 }
