@@ -5,6 +5,7 @@ use anchorhold_localization::{FeatureError, LandmarkMap};
 use anchorhold_mapping::{extend_map, thin_map};
 use nalgebra::Isometry3;
 
+use crate::build::THINNED;
 use crate::convert::MapParts;
 
 /// A part with fewer landmarks rarely gives the inliers that trust needs.
@@ -29,12 +30,16 @@ pub(crate) fn add_to_part(
         }
         return Ok(0);
     }
+    let stored_count = stored.as_ref().map_or(0, LandmarkMap::len);
     let (part, count) = match (stored, added) {
         (Some(stored), Some(added)) => extend_map(&stored, &added, poses, room)?,
         (Some(stored), None) => (thin_map(&stored, room)?, 0),
         (None, Some(added)) => (thin_map(&added, room)?, added.len().min(room)),
         (None, None) => return Ok(0),
     };
+    if part.len() - count < stored_count && !warnings.iter().any(|it| it == THINNED) {
+        warnings.push(THINNED.to_owned());
+    }
     parts.aliked = Some(part);
     Ok(count)
 }

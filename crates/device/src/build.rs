@@ -12,7 +12,7 @@ use anchorhold_localization::{
 };
 use anchorhold_mapping::{
     MapError, Pair, Triangulated, View, candidate_pairs, choose_pairs,
-    drop_surroundings_before_jump, extend_map, mark_surroundings, thin_map, triangulate,
+    drop_surroundings_before_jump, extend_map, is_full, mark_surroundings, thin_map, triangulate,
 };
 use anchorhold_proto::convert::vector_to_wire;
 use anchorhold_proto::limits::{BUILD_KEYPOINTS_MAX, FEATURE_MAP_BYTES_MAX, LANDMARK_MAP_FORMAT};
@@ -42,8 +42,8 @@ const SURROUNDINGS_FRAMES_MIN: usize = 8;
 /// A capture has this many frames on its arc, at most. Those beyond fill the map, also if they show the anchor.
 const ARC_FRAMES_MAX: usize = 16;
 /// The warning for an extension that has dropped stored landmarks.
-const THINNED: &str = "the map was full, so some of its landmarks were dropped, and a weak view may no \
-                       longer be found: map the place as several anchors";
+pub(crate) const THINNED: &str = "the map was full, so some of its landmarks were dropped, and a weak view \
+                                  may no longer be found: map the place as several anchors";
 
 /// What the next step does, once all frames are extracted.
 enum Stage {
@@ -286,7 +286,10 @@ impl Build {
                 return Ok((parts, landmarks, added));
             }
             Some(stored) => {
-                let room = room.max(stored.first.len()).min(self.room);
+                // A new ALIKED part does not get its room from stored landmarks.
+                let needs_all = stored.aliked.is_none() && is_full(&stored.first, room);
+                let room =
+                    if needs_all { self.room } else { room.max(stored.first.len()).min(self.room) };
                 let (first, added) = extend_map(&stored.first, &map, poses, room)?;
                 if first.len() - added < stored.first.len() {
                     self.warnings.push(THINNED.to_owned());

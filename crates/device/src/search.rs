@@ -60,7 +60,8 @@ pub(crate) fn respond<'m>(
     }
     // ALIKED also matches places that are only alike, and the limits were chosen for SIFT.
     let evidence = evidence.filter(|_| query.features().feature_kind() == FeatureKind::RootSift);
-    let mut judge = Judge { search, query, evidence, should_stop, updates: Vec::new() };
+    let mut judge =
+        Judge { search, query, evidence, should_stop, updates: Vec::new(), stopped: false };
     let mut verdict_of = |at: usize, outcome| {
         let (anchor, candidate) = tried(at);
         judge.verdict(Tried { anchor, candidate, matches: matches_in(findings, at), outcome })
@@ -73,9 +74,11 @@ pub(crate) fn respond<'m>(
         let Verdict { pose, doubt } = verdict_of(*at, Ok(found));
         anchors.extend(pose.map(|pose| to_wire(query, tried(*at), &pose, doubt)));
     }
-    let complete = !findings.stopped && anchors.len() == findings.found.len();
+    let mut complete = !findings.stopped && anchors.len() == findings.found.len();
     for (at, why) in &findings.misses {
-        let may_solve = anchors.len() < Search::RESULTS_MAX && !should_stop();
+        let is_late = should_stop();
+        complete &= !(is_late && tried(*at).1.map.is_extended());
+        let may_solve = anchors.len() < Search::RESULTS_MAX && !is_late;
         let verdict = if may_solve { verdict_of(*at, Err(why)) } else { Verdict::default() };
         let own = miss_to_wire(tried(*at).0.id, why);
         match (verdict.pose, verdict.doubt) {
@@ -87,6 +90,7 @@ pub(crate) fn respond<'m>(
             (None, None) => misses.push(own),
         }
     }
+    complete &= !judge.stopped;
     anchors.sort_by_key(|found| std::cmp::Reverse(found.inliers));
     Some(v1::LocalizeResponse {
         anchors,
@@ -119,6 +123,8 @@ struct Judge<'a> {
     evidence: Option<&'a Evidence>,
     should_stop: &'a dyn Fn() -> bool,
     updates: Vec<u8>,
+    /// Whether time ran out before an earlier map was judged.
+    stopped: bool,
 }
 
 impl Judge<'_> {
@@ -129,10 +135,11 @@ impl Judge<'_> {
         if is_mirrored || tried.matches.is_none() {
             return whole;
         }
-        let query = self.query;
-        let mut earlier =
-            |map: Candidate<'_>| self.in_earlier(tried.anchor, map).unwrap_or_default();
-        visit::choose(query, tried.candidate, whole, &mut earlier)
+        let (query, should_stop) = (self.query, self.should_stop);
+        let mut earlier = |map: Candidate<'_>| self.in_earlier(tried.anchor, map);
+        let chosen = visit::choose(query, tried.candidate, &whole, &mut earlier, should_stop);
+        self.stopped |= chosen.is_none();
+        chosen.unwrap_or(whole)
     }
 
     /// `None` if the search was stopped.
@@ -143,7 +150,10 @@ impl Judge<'_> {
         // Unlike `run`, this does not test a weak miss for a mirror image, which the whole map has done.
         let findings = self.search.run_in_order(&[(0, Votes::default())], 1, &|_| Some(candidate));
         let found = findings.found.first().map(|(_, found)| Ok(found));
-        let outcome = found.or_else(|| findings.misses.first().map(|(_, why)| Err(why)))?;
+        let Some(outcome) = found.or_else(|| findings.misses.first().map(|(_, why)| Err(why)))
+        else {
+            return (!findings.stopped).then(Verdict::default);
+        };
         let matches = matches_in(&findings, 0);
         Some(self.in_one_map(Tried { anchor, candidate, matches, outcome }))
     }

@@ -84,6 +84,17 @@ pub fn localize(
     attempt.run().map_err(|miss| miss.rejection)
 }
 
+/// [`localize`] with the default settings, which ends early if `should_stop` says so.
+pub(crate) fn localize_until(
+    query: &Query,
+    candidate: Candidate<'_>,
+    should_stop: &dyn Fn() -> bool,
+) -> Result<Localization, Rejection> {
+    let config = LocalizeConfig::default();
+    let attempt = Attempt { should_stop, ..Attempt::new(query, candidate, &config, 0) };
+    attempt.run().map_err(|miss| miss.rejection)
+}
+
 /// [`localize`] with matches that the caller made: surest first, at most one for each keypoint and
 /// each landmark. A match whose keypoint or landmark does not exist is ignored.
 ///

@@ -64,6 +64,11 @@ impl PreparedMap {
         &self.earlier
     }
 
+    /// Whether it has earlier maps for [`visit::choose`] to judge.
+    pub fn is_extended(&self) -> bool {
+        !self.earlier.is_empty()
+    }
+
     /// Whether it is one of the earlier maps that [`visit::choose`] has judged.
     pub fn is_part(&self) -> bool {
         self.is_part

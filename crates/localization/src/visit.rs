@@ -9,10 +9,11 @@
 //!
 //! Not here: judging a frame in one map (`localize`, `trust`, `sequence`), and writing visits (`mapping`).
 
-use nalgebra::Isometry3;
+use nalgebra::{Isometry3, Vector3};
 
+use crate::localize::localize_until;
 use crate::pose::median;
-use crate::{Candidate, Doubt, Localization, LocalizeConfig, PreparedMap, Query, localize};
+use crate::{Candidate, Doubt, Localization, PreparedMap, Query, Rejection};
 
 /// Stands in place of the view direction of a later visit's first landmark, which is then unknown. No valid
 /// direction is like it: its length is 221, and that of a mean of unit vectors is at most 127.
@@ -33,6 +34,10 @@ pub const OTHER_PLACE_SHIFT_SHARE: f64 = 0.5;
 /// finds the earlier pose too: there the matches that both places have cancel out, and the rest decides.
 const LOOK_ALIKE_SHARE_MIN: f64 = 0.5;
 const OUTVOTED_LOOK_ALIKE_SHARE_MIN: f64 = 0.9;
+/// A piece of furniture fits into a ball of this radius.
+pub const OBJECT_RADIUS_M: f64 = 1.1;
+/// This share of its matches may be wrong, and lie outside.
+pub const STRAY_SHARE: f64 = 0.02;
 
 /// A frame's pose in one map. It is trusted unless there is a doubt.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -62,24 +67,29 @@ pub fn starts(view_directions: &[[i8; 3]]) -> Vec<usize> {
 ///
 /// A trusted pose of an earlier map stands, unless the next map trusts one that agrees with it and has twice
 /// the inliers, or the landmarks that the next map added show that the frame may be at another place. If no
-/// pose is left, the result is `whole`.
+/// pose is left, the result is `whole`. It is `None` if `judge` gives that, or `should_stop` ends a search.
 pub fn choose(
     query: &Query,
     candidate: Candidate<'_>,
-    whole: Verdict,
-    judge: &mut dyn FnMut(Candidate<'_>) -> Verdict,
-) -> Verdict {
+    whole: &Verdict,
+    judge: &mut dyn FnMut(Candidate<'_>) -> Option<Verdict>,
+    should_stop: &dyn Fn() -> bool,
+) -> Option<Verdict> {
     let earlier = candidate.map.earlier().iter();
     let earlier = earlier.map(|map| (map, judge(Candidate { map, ..candidate })));
     let (mut held, mut start) = (Verdict::default(), 0);
-    for (map, next) in earlier.chain([(candidate.map, whole)]) {
-        let extended = Candidate { map, ..candidate };
-        if !held.trusted().is_some_and(|found| stands(query, found, (extended, start), &next)) {
+    for (map, next) in earlier.chain([(candidate.map, Some(whole.clone()))]) {
+        let (extended, next) = ((Candidate { map, ..candidate }, start), next?);
+        let is_kept = match held.trusted() {
+            Some(found) => stands(query, found, extended, &next, should_stop)?,
+            None => false,
+        };
+        if !is_kept {
             held = next;
         }
         start = map.len();
     }
-    held
+    Some(held)
 }
 
 /// Whether a trusted pose stands against the verdict in a map that has added the landmarks from `start` on.
@@ -88,25 +98,40 @@ fn stands(
     found: &Localization,
     (Candidate { map, gravity }, start): (Candidate<'_>, usize),
     next: &Verdict,
-) -> bool {
+    should_stop: &dyn Fn() -> bool,
+) -> Option<bool> {
     let agrees = next.pose.as_ref().is_some_and(|it| gap(map, found, it).angle_deg < AGREEMENT_DEG);
     if let Some(later) = next.trusted().filter(|_| agrees) {
-        return later.inliers.len() < REPLACING_FACTOR * found.inliers.len();
+        return Some(later.inliers.len() < REPLACING_FACTOR * found.inliers.len());
     }
+    let share_min = if agrees { OUTVOTED_LOOK_ALIKE_SHARE_MIN } else { LOOK_ALIKE_SHARE_MIN };
+    let is_weak = |inliers: usize| (inliers as f64) < share_min * found.inliers.len() as f64;
     let added = map.part(start..map.len());
-    let Ok(rival) = localize(query, &added, gravity, &LocalizeConfig::default(), 0) else {
-        return true;
+    let rival = match localize_until(query, Candidate { map: &added, gravity }, should_stop) {
+        Ok(rival) => rival,
+        Err(Rejection::Stopped) => return None,
+        // The visit has several look-alikes, which share the frame's matches.
+        Err(Rejection::Ambiguous { inliers, rival_inliers, .. }) => {
+            return Some(agrees || is_weak(inliers + rival_inliers));
+        }
+        Err(_) => return Some(true),
     };
     let Gap { angle_deg, shift_share } = gap(map, found, &rival);
     let is_elsewhere = OTHER_PLACE_DEG <= angle_deg || OTHER_PLACE_SHIFT_SHARE <= shift_share;
-    // A rival on other keypoints is an object that only the visit has mapped, and that was moved since.
+    if !is_elsewhere || is_weak(rival.inliers.len()) {
+        return Some(true);
+    }
+    // On the same keypoints it is a like door, or furniture that was moved out of view: no map tells which.
+    // On others, one of the two has moved, and that can be the rival only if it is as small as furniture.
     let is_shared = |(own, _): &(usize, usize)| rival.inliers.iter().any(|it| it.0 == *own);
-    let share_min = if agrees { OUTVOTED_LOOK_ALIKE_SHARE_MIN } else { LOOK_ALIKE_SHARE_MIN };
-    // That is a like door, or furniture that was moved out of view: no map tells which.
-    let is_look_alike = is_elsewhere
-        && share_min * found.inliers.len() as f64 <= rival.inliers.len() as f64
-        && found.inliers.iter().any(is_shared);
-    !is_look_alike
+    Some(!found.inliers.iter().any(is_shared) && is_one_object(&added, &rival))
+}
+
+fn is_one_object(map: &PreparedMap, found: &Localization) -> bool {
+    let points = Vec::from_iter(found.inliers.iter().map(|(_, landmark)| map.position(*landmark)));
+    let center = Vector3::from_fn(|axis, _| median(points.iter().map(|at| at[axis]).collect()));
+    let outside = points.iter().filter(|at| OBJECT_RADIUS_M < (*at - center).norm()).count();
+    outside as f64 <= STRAY_SHARE * points.len() as f64
 }
 
 /// How far two poses are apart, as the inliers of one show it.

@@ -45,8 +45,8 @@ pub fn extend_map(
     let overlap = Overlap::new((stored, &prepared), added, poses);
     let new = without_displaced((stored, &prepared), added, poses, &overlap)?;
     let free = landmarks_max.saturating_sub(stored.len());
-    let is_full = free < landmarks_max / LANDMARKS_PER_FREE_MAX;
-    let added_count = new.len().min(if is_full { landmarks_max / 2 } else { free });
+    let room = if is_full(stored, landmarks_max) { landmarks_max / 2 } else { free };
+    let added_count = new.len().min(room);
     // The visit's copy of a landmark is left out, so the stored one is among the last to be cut.
     let (mut kept, is_seen_again) = (by_priority(stored), overlap.seen_again());
     kept[stored.len().min(landmarks_max / 2)..].sort_by_key(|&index| !is_seen_again[index]);
@@ -65,6 +65,11 @@ pub fn extend_map(
         joined.push(added, index, if rank == 0 { visit::START } else { view });
     }
     Ok((joined.into_map(stored.feature_kind())?, added_count))
+}
+
+/// Whether [`extend_map`] would drop landmarks of this map to make room.
+pub fn is_full(map: &LandmarkMap, landmarks_max: usize) -> bool {
+    landmarks_max.saturating_sub(map.len()) < landmarks_max / LANDMARKS_PER_FREE_MAX
 }
 
 /// At most `landmarks_max` of a map's landmarks. Each visit keeps the same share, and its first ones.

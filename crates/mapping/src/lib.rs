@@ -38,7 +38,7 @@ mod tests;
 
 pub use aliked::{ALIKED_WEIGHTS_BYTES, ALIKED_WEIGHTS_SHA256, Aliked, WeightsError};
 pub use calibration::MISPLACED;
-pub use extend::{extend_map, thin_map};
+pub use extend::{extend_map, is_full, thin_map};
 pub use lag::pose_lag;
 pub use pairs::{Pair, candidate_pairs, choose_pairs};
 pub use sift::{GrayImage, SIDE_PX_MIN, SIFT_SIDE_PX, root_sift};

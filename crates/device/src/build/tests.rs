@@ -113,3 +113,30 @@ fn a_long_capture_leaves_room_for_aliked_also_if_every_frame_shows_the_anchor() 
     };
     assert_eq!([room(16), room(24)], [7_332, 5_499]);
 }
+
+#[test]
+fn a_new_aliked_part_costs_no_stored_landmark_and_a_thinned_one_is_reported() {
+    let wall = Wall::new(1);
+    let arc = (0..24).map(|at| orbit(3.0 * f64::from(at) - 30.0, 1.0));
+    let (mut build, built) = triangulated(arc.map(|pose| frame(&wall, 320, pose, pose)).collect());
+    let elsewhere = |kind: FeatureKind, count: usize| {
+        let bin = if kind == FeatureKind::RootSift { 45 } else { 16 };
+        let descriptors = vec![bin; kind.size_bytes() * count];
+        LandmarkMap::of_kind(kind, vec![[50.0, 0.0, 0.0]; count], descriptors, Vec::new()).unwrap()
+    };
+    let first = elsewhere(FeatureKind::RootSift, 5_400);
+    build.stored = Some(MapParts { first: first.clone(), aliked: None, gravity: None });
+    let aliked = Some(elsewhere(FeatureKind::AlikedT16, 300));
+    let (_, landmarks, added) = build.join(built.map, aliked, &built.poses).unwrap();
+    assert!(100 < added, "{added}");
+    assert_eq!(landmarks - added, first.len());
+
+    let room = MapParts::aliked_max(FeatureKind::RootSift, first.len());
+    for (count, expected) in [(room, &[][..]), (room + 1, &[THINNED])] {
+        let aliked = Some(elsewhere(FeatureKind::AlikedT16, count));
+        let (mut parts, mut warnings) =
+            (MapParts { first: first.clone(), aliked, gravity: None }, Vec::new());
+        add_to_part(&mut parts, None, &[], &mut warnings).unwrap();
+        assert_eq!(warnings, expected);
+    }
+}

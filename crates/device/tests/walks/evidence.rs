@@ -1,8 +1,11 @@
 //! Evidence as input: its bounds, its tag, and random damage.
 
 use anchorhold_device::convert::landmark_map_to_wire;
+use anchorhold_device::search;
 use anchorhold_localization::synthetic::{Layout, Recipe, Scene};
-use anchorhold_localization::{Features, Gravity, LandmarkMap, Query, visit};
+use anchorhold_localization::{
+    Candidate, Depth, Features, Gravity, LandmarkMap, LocalizeConfig, Query, Votes, visit,
+};
 use anchorhold_proto::v1::{self, ResolveHint};
 use bytes::Bytes;
 use nalgebra::{Isometry3, Vector3};
@@ -32,6 +35,15 @@ fn map_of(scene: &Scene, shift_m: f64) -> LandmarkMap {
         .map(|at| moved.cast::<f32>().transform_point(&(*at).into()).into());
     let rows = scene.map.descriptors().to_vec();
     LandmarkMap::new(scene.map.kind(), positions.collect(), rows, Vec::new()).unwrap()
+}
+
+/// A visit has every landmark again, 20 cm aside, so the whole map matches none.
+fn mapped_twice(scene: &Scene) -> LandmarkMap {
+    let first = map_of(scene, 0.0);
+    let positions = [first.positions(), map_of(scene, 0.2).positions()].concat();
+    let mut directions = vec![[0; 3]; positions.len()];
+    directions[first.len()] = visit::START;
+    LandmarkMap::new(first.kind(), positions, first.descriptors().repeat(2), directions).unwrap()
 }
 
 /// Each frame has ten other keypoints of the scene, which are too few for a pose.
@@ -68,13 +80,7 @@ fn progress_rises_until_a_trusted_pose_clears_the_evidence() {
 fn the_map_before_a_visit_keeps_evidence_of_its_own_and_gives_its_pose_as_soon() {
     let scene = recipe(Layout::Room).scene(1).unwrap();
     let (first, other) = (map_of(&scene, 0.0), host(1, &scene, 0.0));
-    // The visit has every landmark again, 20 cm aside, so the whole map matches none.
-    let positions = [first.positions(), map_of(&scene, 0.2).positions()].concat();
-    let mut directions = vec![[0; 3]; positions.len()];
-    directions[first.len()] = visit::START;
-    let grown =
-        LandmarkMap::new(first.kind(), positions, first.descriptors().repeat(2), directions);
-    let [before, after] = [first, grown.unwrap()].map(|map| {
+    let [before, after] = [first, mapped_twice(&scene)].map(|map| {
         let hosted = host_map(0, &map);
         // A search that does not try the map passes its entries on.
         let evidence = see(&other, &scene, 2, &after_two_frames(&hosted, &scene)).evidence;
@@ -83,6 +89,20 @@ fn the_map_before_a_visit_keeps_evidence_of_its_own_and_gives_its_pose_as_soon()
     });
     assert!(before.0);
     assert_eq!(before, after);
+}
+
+#[test]
+fn a_search_that_has_no_time_for_the_map_before_a_visit_is_not_complete() {
+    let scene = recipe(Layout::Room).scene(1).unwrap();
+    let Hosted { anchor, map, gravity } = host_map(0, &mapped_twice(&scene));
+    let query = Query::new(scene.features, recipe(Layout::Room).camera, 0.0, gravity).unwrap();
+    let config = LocalizeConfig::default();
+    let begun = search::begin(&query, &config, Depth::Quick, &|| false);
+    let maps = [(&anchor, Candidate { map: &map, gravity }, Votes::default())];
+    for is_late in [false, true] {
+        let response = search::run(&begun, &query, &maps, None, &|| is_late).unwrap();
+        assert_eq!(response.complete, !is_late);
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! the stored map. The given pose stands if some of them confirm it, or if those that ask for the
 //! correction may all be on one piece of furniture.
 
+use anchorhold_localization::visit::{OBJECT_RADIUS_M, STRAY_SHARE};
 use anchorhold_localization::{Features, KEYPOINTS_MAX, LandmarkMap, PreparedMap};
 use nalgebra::{Isometry3, Point3, Vector3};
 
@@ -18,9 +19,6 @@ const CONFIRMING_FACTOR: f64 = 3.0;
 /// The given pose stands with this many such pairs, and this share of those that fit the correction.
 const CONFIRMING_MIN: usize = 12;
 const CONFIRMING_SHARE_MIN: f64 = 0.05;
-/// A piece of furniture fits into a ball of this radius, apart from this share of wrong matches.
-const OBJECT_RADIUS_M: f64 = 1.1;
-const STRAY_SHARE: f64 = 0.02;
 /// An anchor is on an object, and moves with it, if it is this close to a landmark or inside their ball.
 const ON_OBJECT_M: f64 = 0.2;
 /// A map shows more than an object if this share of its landmarks lies outside it.

@@ -81,10 +81,11 @@ fn error_cm(map: &LandmarkMap, things: &Things, x_m: f64) -> Option<usize> {
     let query = Query::new(seen(things, &pose), camera(320, 240), 0.0, None).unwrap();
     let mut judge = |Candidate { map, .. }: Candidate<'_>| {
         let pose = localize(&query, map, None, &LocalizeConfig::default(), 0).ok();
-        Verdict { doubt: pose.as_ref().and_then(|found| Trust::of(&query, map, found).doubt), pose }
+        let doubt = pose.as_ref().and_then(|found| Trust::of(&query, map, found).doubt);
+        Some(Verdict { pose, doubt })
     };
     let whole = Candidate { map: &map, gravity: None };
-    let verdict = choose(&query, whole, judge(whole), &mut judge);
+    let verdict = choose(&query, whole, &judge(whole)?, &mut judge, &|| false)?;
     let error_m = pose.inv_mul(&verdict.trusted()?.anchor_from_camera).translation.vector.norm();
     Some(numbers::to_usize(100.0 * error_m))
 }
@@ -293,5 +294,23 @@ fn a_second_cart_that_looks_like_the_first_is_added_and_never_taken_for_it() {
         let grown = extended(hosted(), &pass(&both, stops_m, 0.0));
         let error_cm = error_cm(&grown, &cart(apart_m), CART_X_M + apart_m);
         assert!(error_cm.is_none_or(|it| it <= 2), "{apart_m} m, {stops_m:?}: {error_cm:?}");
+    }
+}
+
+#[test]
+fn a_hosted_cart_that_is_pushed_before_a_wall_of_the_visit_does_not_give_the_pose() {
+    let grown = extended(hosted(), &pass(&room(0.0), &[0.0, NEW_WALL_X_M], 0.0));
+    let error_cm = error_cm(&grown, &room(4.0), NEW_WALL_X_M);
+    assert!(error_cm.is_none_or(|it| it <= 2), "{error_cm:?}");
+}
+
+#[test]
+fn two_added_carts_that_look_like_the_first_are_not_taken_for_it() {
+    let all = [old_wall(), cart(0.0), cart(4.0), cart(8.0)].concat();
+    let grown = extended(hosted(), &pass(&all, &[0.0, 6.2, 10.2], 0.0));
+    assert!(hosted().len() + 1_000 < grown.len());
+    for apart_m in [4.0, 8.0] {
+        let error_cm = error_cm(&grown, &cart(apart_m), CART_X_M + apart_m);
+        assert!(error_cm.is_none_or(|it| it <= 2), "{apart_m} m: {error_cm:?}");
     }
 }
