@@ -21,11 +21,15 @@ use anchorhold_model::{AccountNumber, AnchorId, KeyRange, RequestId, Version};
 use anchorhold_proto::failure::METADATA_LEADER;
 use anchorhold_proto::{Failure, SessionToken, convert};
 use futures::future::join_all;
+use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tonic::Code;
 
-use crate::{Client, ClientConfig, Reason, RetryConfig, v1};
+use crate::routes::Target;
+use crate::transfer::Deadline;
+use crate::transport::{Call, Transport};
+use crate::{Client, ClientConfig, Reason, RetryConfig, method, v1};
 use fake::{ACCOUNT, Answer, Node};
 
 /// Patient by default: no test may fail because the machine is slow.
@@ -133,6 +137,26 @@ async fn a_write_that_is_given_up_may_have_been_done_by_an_earlier_try() {
     assert_eq!(unknown, nodes[0].received.lock().first().cloned());
     // The shard's own answer to this write.
     assert_eq!(give_up(Reason::EtagMismatch).await, None);
+}
+
+#[tokio::test]
+async fn a_write_whose_reply_is_unreadable_may_have_been_done() {
+    for multiplexed in [false, true] {
+        let nodes = fake::start(1).await;
+        let config = ClientConfig { multiplexed, ..config(&nodes) };
+        let request = v1::CreateAnchorRequest { request_id: "r1".into(), ..anchor().into() };
+        let call = Call {
+            method: method::CREATE_ANCHOR,
+            target: Target::Any,
+            body: request.encode_to_vec().into(),
+            request_id: Some(&request.request_id),
+            deadline: Deadline::of(&config),
+        };
+        // The reply's first field is a message, and not the number that this type expects.
+        let error = Transport::new(config).unwrap().call::<u32>(call).await.unwrap_err();
+        assert_eq!((error.code(), error.unknown_request_id()), (Code::Internal, Some("r1")));
+        assert!(error.to_string().contains("unreadable reply"), "{error}");
+    }
 }
 
 #[tokio::test]
