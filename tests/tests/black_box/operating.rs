@@ -98,6 +98,7 @@ async fn a_node_with_every_number_at_its_bound_starts_and_stops_without_an_error
     let _permit = reserve_nodes(1).await;
     let defaults = start().args(["--print-config", "-o", "json"]).output().unwrap();
     let defaults: Value = serde_json::from_slice(&defaults.stdout).unwrap();
+    assert!(defaults["disk"]["state_cache_bytes_max"].is_number(), "{defaults}");
     let directory = tempfile::tempdir().unwrap();
     let mut node = start();
     for (section, table) in defaults.as_object().unwrap() {

@@ -138,6 +138,8 @@ pub(crate) async fn run(args: StartArgs) -> anyhow::Result<()> {
         // A configuration is printed to be shown to others.
         shown.admin_key.plain = shown.admin_key.plain.map(|_| "(given)".to_owned());
         let text = toml::to_string(&shown)?;
+        // Scripts read a number here. The TOML leaves it out, because it may become another machine's file.
+        shown.disk.state_cache_bytes_max = Some(shown.disk.state_cache_bytes());
         return output::print(args.output.unwrap_or_default(), &shown, || text);
     }
     anchorhold_server::telemetry::start_logs(config.log_format, &config.log_filter)

@@ -11,9 +11,15 @@ const CACHE_BYTES_MIN: u64 = 64 << 20;
 /// Several nodes may share a large machine, and nothing larger was measured.
 const CACHE_BYTES_MAX: u64 = 512 << 20;
 
-/// The size of the state's cache: its setting, or else a share of the memory. `/proc` and `/sys` are below
-/// `root`. A system without them gets the smallest cache.
-pub(super) fn state_cache_bytes(disk: &DiskConfig, root: &Path) -> u64 {
+impl DiskConfig {
+    /// The size of the state's cache: its setting, or else a share of the memory.
+    pub fn state_cache_bytes(&self) -> u64 {
+        state_cache_bytes(self, Path::new("/"))
+    }
+}
+
+/// `/proc` and `/sys` are below `root`. A system without them gets the smallest cache.
+fn state_cache_bytes(disk: &DiskConfig, root: &Path) -> u64 {
     if let Some(bytes) = disk.state_cache_bytes_max {
         return bytes;
     }

@@ -26,7 +26,6 @@ use crate::error::{NodeError, with_causes};
 use crate::maintenance::compaction::{BloatRules, discard_if_cramped};
 use crate::node::NodeSeams;
 use crate::node::listen::TcpListen;
-use crate::node::memory::state_cache_bytes;
 use crate::seams::{OpenStores, Stores};
 use crate::telemetry::log_queue;
 
@@ -212,7 +211,7 @@ pub(crate) fn open_stores(
         .map_err(|error| failed("log", &error))?;
     tell(log.report());
     let at = data_dir.join("state");
-    let sled = SledConfig { cache_bytes_max: state_cache_bytes(disk, Path::new("/")) };
+    let sled = SledConfig { cache_bytes_max: disk.state_cache_bytes() };
     tracing::info!(cache_mib = sled.cache_bytes_max >> 20, "opening the state");
     let (state, opened) =
         RenewableState::open(&at, sled).map_err(|error| failed("state", &error))?;
