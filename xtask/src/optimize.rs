@@ -30,6 +30,12 @@ pub(crate) const USAGE: &str = "usage: cargo xtask optimize [--binary FILE] [--o
 Needs x86-64 Linux and llvm-bolt-19 (Debian: bolt-19); otherwise the result is a plain copy.
 A result is kept until the binary changes. Delete it to train again.";
 
+/// A change of these files outdates a result.
+const RECIPE: [&str; 3] = [
+    include_str!("optimize.rs"),
+    include_str!("optimize/elf.rs"),
+    include_str!("optimize/training.rs"),
+];
 const BUILD: &str = "rustc --profile dist --locked -p anchorhold --bin anchorhold";
 /// BOLT can move functions only if the binary keeps its relocations. It drops them.
 const KEEP_RELOCATIONS: &str = "-- -C link-arg=-Wl,--emit-relocs";
@@ -99,7 +105,7 @@ fn make(root: &Path, options: &Options, bolt: Result<PathBuf, &str>) -> anyhow::
     let (stamp_file, scratch) = (beside("stamp"), beside("training"));
     let stamp = |result: &[u8]| {
         let mut hasher = DefaultHasher::new();
-        (&bytes, result, bolt.is_ok(), INSTRUMENT, REORDER, training::LOAD).hash(&mut hasher);
+        (&bytes, result, bolt.is_ok(), RECIPE).hash(&mut hasher);
         hasher.finish().to_string()
     };
     if fs::read(&out).is_ok_and(|it| fs::read_to_string(&stamp_file).ok() == Some(stamp(&it))) {

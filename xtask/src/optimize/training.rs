@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 /// The demo itself adds an import, and the hosting and resolving of a sample.
-pub(super) const LOAD: [&str; 17] = [
+const LOAD: [&str; 17] = [
     "bench write --batch 100 --bytes 60 --clients 2",
     "bench write --bytes 120 --clients 3 --unary",
     "bench write --bytes 90 --clients 100",
