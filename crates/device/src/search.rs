@@ -136,10 +136,16 @@ impl Judge<'_> {
             return whole;
         }
         let (query, should_stop) = (self.query, self.should_stop);
-        let mut earlier = |map: Candidate<'_>| self.in_earlier(tried.anchor, map);
+        let mut is_contested = false;
+        let mut earlier = |map: Candidate<'_>| {
+            let verdict = self.in_earlier(tried.anchor, map)?;
+            is_contested |= verdict.trusted().is_some();
+            Some(verdict)
+        };
         let chosen = visit::choose(query, tried.candidate, &whole, &mut earlier, should_stop);
         self.stopped |= chosen.is_none();
-        chosen.unwrap_or(whole)
+        // If there was no time to weigh an earlier map's pose against the whole map's, neither is given.
+        chosen.unwrap_or(if is_contested { Verdict::default() } else { whole })
     }
 
     /// `None` if the search was stopped.

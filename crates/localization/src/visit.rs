@@ -110,10 +110,8 @@ fn stands(
     let rival = match localize_until(query, Candidate { map: &added, gravity }, should_stop) {
         Ok(rival) => rival,
         Err(Rejection::Stopped) => return None,
-        // The visit has several look-alikes, which share the frame's matches.
-        Err(Rejection::Ambiguous { inliers, rival_inliers, .. }) => {
-            return Some(agrees || is_weak(inliers + rival_inliers));
-        }
+        // The visit may have several look-alikes.
+        Err(Rejection::Ambiguous { inliers, .. }) => return Some(agrees || is_weak(inliers)),
         Err(_) => return Some(true),
     };
     let Gap { angle_deg, shift_share } = gap(map, found, &rival);
