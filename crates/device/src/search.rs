@@ -32,7 +32,7 @@ pub fn begin<'a>(
     Search::new(query, config, depth, SEED, should_stop)
 }
 
-/// Runs a search, and judges its poses. `None` if it was stopped before it had found one.
+/// Runs a search, and judges its poses. `None` if it was stopped before it had one to give.
 ///
 /// With `evidence`, the response's `evidence` holds the updates for [`Evidence::finish`].
 pub fn run(
@@ -89,6 +89,10 @@ pub(crate) fn respond<'m>(
             }
             (None, None) => misses.push(own),
         }
+    }
+    // A pose that there was no time to judge must not read as a miss.
+    if judge.stopped && anchors.is_empty() && !findings.found.is_empty() {
+        return None;
     }
     complete &= !judge.stopped;
     anchors.sort_by_key(|found| std::cmp::Reverse(found.inliers));

@@ -1,5 +1,7 @@
 //! Evidence as input: its bounds, its tag, and random damage.
 
+use std::cell::Cell;
+
 use anchorhold_device::convert::landmark_map_to_wire;
 use anchorhold_device::search;
 use anchorhold_localization::synthetic::{Layout, Recipe, Scene};
@@ -103,6 +105,39 @@ fn a_search_that_has_no_time_for_the_map_before_a_visit_is_not_complete() {
         let response = search::run(&begun, &query, &maps, None, &|| is_late).unwrap();
         assert_eq!(response.complete, !is_late);
     }
+}
+
+#[test]
+fn a_search_that_has_no_time_to_judge_its_only_pose_is_not_a_miss() {
+    let scenes = [1, 2, 3].map(|seed| recipe(Layout::Room).scene(seed).unwrap());
+    let visits = scenes.each_ref().map(|scene| map_of(scene, 0.0));
+    let positions = visits.each_ref().map(LandmarkMap::positions).concat();
+    let rows = visits.each_ref().map(LandmarkMap::descriptors).concat();
+    let mut directions = vec![[0; 3]; positions.len()];
+    directions[visits[0].len()] = visit::START;
+    directions[visits[0].len() + visits[1].len()] = visit::START;
+    let extended = LandmarkMap::new(visits[0].kind(), positions, rows, directions).unwrap();
+    let Hosted { anchor, map, gravity } = host_map(0, &extended);
+    let [scene, ..] = scenes;
+    let query = Query::new(scene.features, recipe(Layout::Room).camera, 0.0, gravity).unwrap();
+    let config = LocalizeConfig::default();
+    let begun = search::begin(&query, &config, Depth::Quick, &|| false);
+    let maps = [(&anchor, Candidate { map: &map, gravity }, Votes::default())];
+    // The deadline passes at each of the search's checks in turn, until the search completes.
+    let mut failures = 0;
+    for checks_in_time in 0.. {
+        let checks = Cell::new(0);
+        let should_stop = || checks_in_time <= checks.replace(checks.get() + 1);
+        let Some(response) = search::run(&begun, &query, &maps, None, &should_stop) else {
+            failures += 1;
+            continue;
+        };
+        assert_eq!(response.anchors.len(), 1, "after {checks_in_time} checks");
+        if response.complete {
+            break;
+        }
+    }
+    assert!(0 < failures);
 }
 
 #[test]
