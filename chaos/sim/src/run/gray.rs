@@ -58,7 +58,9 @@ impl Run {
         };
         self.wait_for("moving the leaders", liveness::LEADERS_MOVED_WITHIN, |run| {
             leads_nothing(run)?;
-            let without = run.leaders().into_iter().find(|(_, leader)| leader.is_none());
+            // The node may be a candidate in a later term, of which the others cannot hear.
+            let leaders = run.leaders_among(|other| other != node);
+            let without = leaders.into_iter().find(|(_, leader)| leader.is_none());
             without.map_or(Ok(()), |(shard, _)| Err(format!("{shard} has no leader")))
         })?;
         self.hold_for(LEADERLESS_FOR, leads_nothing)

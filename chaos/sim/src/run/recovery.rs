@@ -47,8 +47,16 @@ impl Run {
     /// The node that leads each shard in its highest term. A leader counts once it has applied its whole
     /// log, which needs a quorum.
     pub(super) fn leaders(&self) -> BTreeMap<ShardId, Option<usize>> {
+        self.leaders_among(|_| true)
+    }
+
+    /// As [`Self::leaders`], by the replicas of some nodes alone.
+    pub(super) fn leaders_among(
+        &self,
+        is_included: impl Fn(usize) -> bool,
+    ) -> BTreeMap<ShardId, Option<usize>> {
         let mut latest = BTreeMap::new();
-        for (number, core) in self.cores() {
+        for (number, core) in self.cores().into_iter().filter(|(number, _)| is_included(*number)) {
             for replica in replicas(&core) {
                 let status = replica.status();
                 let leads = status.role == Role::Leader
