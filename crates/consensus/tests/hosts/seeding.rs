@@ -73,6 +73,16 @@ fn sent(cluster: &TestCluster, from: usize, to: usize) -> u64 {
     cluster.wires.sent(&cluster.nodes[from].address, &cluster.nodes[to].address)
 }
 
+/// How many bytes a node has stored of the largest snapshot that it is receiving.
+fn stored(cluster: &TestCluster, number: usize, shard: ShardId) -> Option<u64> {
+    // All nodes use the same path, each on its own file system.
+    let file = (0..cluster.nodes.len()).find_map(|any| latest_file(cluster, any, shard))?;
+    let (files, directory) = (cluster.nodes[number].disk.files(), file.path.parent()?);
+    let paths = files.list(directory).ok()?.into_iter().map(|name| directory.join(name));
+    let parts = paths.filter(|path| path.extension().is_some_and(|it| it == "part"));
+    parts.filter_map(|path| files.open(&path).ok()?.length().ok()).max()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_replica_gets_its_snapshot_from_the_member_in_its_zone() {
     let (cluster, shard) = with_a_large_shard(test_config()).await;
@@ -103,8 +113,9 @@ async fn a_transfer_that_breaks_off_goes_on_where_it_ended() {
     let (cluster, shard) = with_a_large_shard(slow).await;
     let node = cluster.nodes[3].identity.node_id;
     let added = MemberChange::AddLearner { node, replica_id: NEW_ID };
+    // Two chunks. One that is only on its way when the transfer ends is rightly sent again.
     let half = async {
-        while sent(&cluster, 0, 3) < PAYLOAD / 2 {
+        while stored(&cluster, 3, shard) < Some(PAYLOAD / 3) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
