@@ -69,3 +69,19 @@ class Checks(unittest.TestCase):
         ]:
             with self.subTest(arguments), self.assertRaisesRegex(ValueError, message):
                 self.leave_out(*arguments)
+
+    def test_a_background_step_counts_after_bash_has_forgotten_its_process(self):
+        # A subshell cannot wait for it either, which needs no pid to be used twice.
+        script = """
+            eval "$(sed -n '/^start()/,/^}/p; /^finish()/,/^}/p' "$1")"
+            is_selected() { :; }
+            count_skips() { :; }
+            count_status() { echo "$@"; }
+            declare -A background=()
+            work=$2
+            start good true && start bad false && wait
+            (finish good true; finish bad false; finish late sh -c 'exit 3')
+        """
+        command = "bash", "-c", script, "bash", Path(__file__).with_name("run"), self.copy
+        done = subprocess.run(command, capture_output=True, text=True)
+        self.assertEqual(done.stdout.splitlines(), ["good 0", "bad 1", "late 3"], done.stderr)
