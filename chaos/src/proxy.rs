@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{broadcast, watch};
 
@@ -236,6 +236,7 @@ async fn accept_forever(link: Link, listener: TcpListener, address: SocketAddr) 
                 changed = network.changed() => if changed.is_err() { return },
             },
             None if is_refusing => {
+                let _reserved = reserve(address);
                 if network.changed().await.is_err() {
                     return;
                 }
@@ -247,6 +248,14 @@ async fn accept_forever(link: Link, listener: TcpListener, address: SocketAddr) 
             },
         }
     }
+}
+
+/// Binds a port without listening, so that it refuses connections and no other socket is given it.
+/// Only on Linux: macOS would leave those connections unanswered.
+fn reserve(address: SocketAddr) -> Option<TcpSocket> {
+    let socket = TcpSocket::new_v4().ok().filter(|_| cfg!(target_os = "linux"))?;
+    socket.set_reuseaddr(true).ok()?;
+    socket.bind(address).ok().map(|()| socket)
 }
 
 /// One connection, to its end.

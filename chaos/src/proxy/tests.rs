@@ -220,7 +220,10 @@ async fn a_reset_ends_connections_at_once_and_only_those_of_its_link() {
 #[tokio::test]
 async fn a_dead_node_is_no_connection() {
     let Rig { mesh, nodes } = rig().await;
+    let dead = nodes[1].local_addr().unwrap();
     drop(nodes);
+    // Otherwise another test may be given the port, and answer.
+    let _reserved = reserve(dead);
     let address = mesh.address(&Party::node("a1"), "b1").unwrap();
     // The reset may come while the connection is still being made.
     let used = async { TcpStream::connect(address).await?.read(&mut [0]).await };
