@@ -275,7 +275,7 @@ fn mistakes_in_checks_are_pointed_at() {
 #[test]
 fn a_tmpfs_that_is_missing_or_cannot_be_used_is_refused() {
     let (_, text) = Scenario::load("full-tmpfs").unwrap();
-    let size = "tmpfs_bytes = 300_000_000";
+    let size = "tmpfs_bytes = 750_000_000";
     let wipe =
         "[[phase]]\nname = \"p\"\nfor_s = 1\nfault = [{ kind = \"wipe\", target = \"node=b1\" }]";
     for (text, words) in [

@@ -18,7 +18,7 @@ use crate::workload::make_account;
 
 const MAP_BYTES: u32 = 800_000;
 /// Maps that are stored after the disk is full, and stay. The node's backlog has them before the deletes.
-const LATER_MAPS: usize = 12;
+const LATER_BYTES: u64 = 12 * MAP_BYTES as u64;
 
 /// An error means that the check could not be made. The node has `longest` from the last delete.
 pub(super) async fn check(
@@ -33,19 +33,26 @@ pub(super) async fn check(
     let mut others = run.driver.members();
     others.retain(|other| other.name != node);
     let admin = run.driver.admin_of(&others, CALL_DEADLINE)?;
-    let (_, key) = make_account(&admin, "maps", 1, None, rng).await?;
+    let (account, key) = make_account(&admin, "maps", 1, None, rng).await?;
     let client = Client::connect(run.driver.config_of(&others, &key, CALL_DEADLINE)).await?;
 
-    // The other nodes keep their room.
-    disks.fill(node, disks.free_bytes(node)? / 3)?;
+    // The amounts are fixed beforehand: while the status lags, a fast cluster would fill the other disks too.
+    // The first maps' space must later hold the log's next segment, the later maps and a normal disk's reserve.
+    let free_bytes = disks.free_bytes(node)?;
+    let (first_bytes, left_bytes) = (free_bytes / 4, free_bytes / 20);
+    let mut doomed = store_maps(&client, first_bytes, rng).await?;
+    retry(longest, || ensure_caught_up(&admin, account)).await?;
     let checked = async {
-        let mut doomed = Vec::new();
-        while disk_of(&admin, node_id).await? != admin_v1::DiskState::Full {
-            doomed.push(store_map(&client, MAP_BYTES, rng.random()).await?);
-        }
-        for _ in 0..LATER_MAPS {
-            store_map(&client, MAP_BYTES, rng.random()).await?;
-        }
+        disks.fill(node, left_bytes)?;
+        doomed.extend(store_maps(&client, left_bytes, rng).await?);
+        retry(longest, || async {
+            disks.fill(node, 0)?;
+            let disk = disk_of(&admin, node_id).await?;
+            ensure!(disk == admin_v1::DiskState::Full, "its disk does not count as full");
+            Ok(())
+        })
+        .await?;
+        store_maps(&client, LATER_BYTES, rng).await?;
         disks.fill(node, 0)?;
         if releases_ballast {
             admin.release_ballast(admin_v1::ReleaseBallastRequest { node_id }).await?;
@@ -71,6 +78,25 @@ pub(super) async fn check(
     let checked = checked.await;
     disks.free(node)?;
     checked
+}
+
+/// Stores maps of at least so many bytes together, and returns their anchors' ids.
+async fn store_maps(client: &Client, bytes: u64, rng: &mut StdRng) -> anyhow::Result<Vec<String>> {
+    let mut ids = Vec::new();
+    for _ in 0..bytes.div_ceil(MAP_BYTES.into()) {
+        ids.push(store_map(client, MAP_BYTES, rng.random()).await?);
+    }
+    Ok(ids)
+}
+
+/// Fails unless all replicas of an account's shard have applied the same entries.
+async fn ensure_caught_up(admin: &AdminClient, account: u32) -> anyhow::Result<()> {
+    let request = admin_v1::ListShardsRequest { account, ..Default::default() };
+    let shards = admin.list_shards(request).await?.shards;
+    let replicas = &shards.first().context("the account has no shard")?.replicas;
+    let are_equal = replicas.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index);
+    ensure!(are_equal, "a replica has not applied the first maps");
+    Ok(())
 }
 
 async fn disk_of(admin: &AdminClient, node_id: u64) -> anyhow::Result<admin_v1::DiskState> {
