@@ -17,6 +17,8 @@ use crate::run::Run;
 use crate::workload::make_account;
 
 const MAP_BYTES: u32 = 800_000;
+/// With less, the deleted maps may not make room for the log's next segment and a normal disk's reserve.
+const FREE_BYTES_MIN: u64 = 400_000_000;
 /// Maps that are stored after the disk is full, and stay. The node's backlog has them before the deletes.
 const LATER_BYTES: u64 = 12 * MAP_BYTES as u64;
 
@@ -36,9 +38,17 @@ pub(super) async fn check(
     let (account, key) = make_account(&admin, "maps", 1, None, rng).await?;
     let client = Client::connect(run.driver.config_of(&others, &key, CALL_DEADLINE)).await?;
 
+    // The maps of an earlier check may still take space.
+    let free_bytes = retry(longest, || async {
+        let free_bytes = disks.free_bytes(node)?;
+        ensure!(
+            FREE_BYTES_MIN <= free_bytes,
+            "it needs {FREE_BYTES_MIN} free bytes and has {free_bytes}; raise tmpfs_bytes"
+        );
+        Ok(free_bytes)
+    })
+    .await?;
     // The amounts are fixed beforehand: while the status lags, a fast cluster would fill the other disks too.
-    // The first maps' space must later hold the log's next segment, the later maps and a normal disk's reserve.
-    let free_bytes = disks.free_bytes(node)?;
     let (first_bytes, left_bytes) = (free_bytes / 4, free_bytes / 20);
     let mut doomed = store_maps(&client, first_bytes, rng).await?;
     retry(longest, || ensure_caught_up(&admin, account)).await?;
