@@ -23,7 +23,7 @@ use crate::health::stall::{Stalled, Streams};
 
 /// A call that is this old is given up once its peer is silent.
 const CALL_SILENCE_MAX: Duration = Duration::from_secs(8);
-/// How long a new connection to a peer that is down may take to get a response.
+/// How long a new connection to a peer may take to get a response.
 const NEW_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the old connections then have to get one too, as they do after a pause of the peer.
 const OLD_CONNECTION_GRACE: Duration = Duration::from_millis(300);
@@ -147,6 +147,11 @@ impl Liveness {
         }
     }
 
+    /// Ends the calls in flight, because their connections are dead.
+    pub(crate) fn end_calls(&self) {
+        self.reset.notify_waiters();
+    }
+
     /// Has the peer probed for a while whenever it is silent.
     pub(crate) fn watch(&self) {
         self.is_watched.store(true, Ordering::Relaxed);
@@ -228,14 +233,13 @@ impl Peer {
         }
     }
 
-    /// Gives up all connections, and the calls on them.
-    pub(crate) fn reset_connections(&self) {
+    /// Replaces all connections. Calls in flight keep theirs.
+    pub(crate) fn replace_connections(&self) {
         let node = self.place.node_id;
         tracing::warn!(%node, "the connections to a peer are dead, and are replaced by new ones");
         self.reconnect(Stalled { control: true, data: true });
         self.calls.clear();
         self.bulk.clear();
-        self.liveness().reset.notify_waiters();
     }
 }
 
