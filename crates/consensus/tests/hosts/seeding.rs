@@ -49,6 +49,8 @@ async fn with_a_large_shard(config: ConsensusConfig) -> (TestCluster, ShardId) {
             change(&cluster, shard, &MemberChange::TransferLeader { node }).await;
         }
     }
+    // The nodes have probed each other meanwhile, and on a slow machine that is much of a snapshot.
+    cluster.wires.reset_sent();
     (cluster, shard)
 }
 
@@ -143,7 +145,7 @@ async fn a_failover_aborts_a_transfer_from_a_named_node() {
     let [old @ .., new] = [0, 1, 2, 3].map(|number| cluster.nodes[number].identity.node_id);
     let add = MemberChange::AddLearner { node: new, replica_id: NEW_ID };
     let record = async {
-        eventually("a chunk is sent", || (PAYLOAD / 8 < sent(&cluster, 0, 3)).then_some(())).await;
+        eventually("a chunk has arrived", || stored(&cluster, 3, shard).filter(|it| 0 < *it)).await;
         cluster.nodes[3].host().record_failover(failover(2, "lost", &old)).await.unwrap();
     };
     tokio::select! {

@@ -113,6 +113,11 @@ impl Wires {
         self.0.lock().sent.get(&(from.to_owned(), to.to_owned())).copied().unwrap_or_default()
     }
 
+    /// Starts the counts of [`Self::sent`] again at zero.
+    pub(crate) fn reset_sent(&self) {
+        self.0.lock().sent.clear();
+    }
+
     /// How often a node was dialled, by whomever and in vain or not.
     pub(crate) fn dialled(&self, node: NodeId) -> u64 {
         self.0.lock().dialled.get(&node).copied().unwrap_or_default()
