@@ -149,7 +149,7 @@ impl Detector {
     }
 
     /// Whether no connection has had a response for an election timeout.
-    pub(crate) fn is_down(&self) -> bool {
+    fn is_down(&self) -> bool {
         Verdict::Down <= self.verdict
     }
 

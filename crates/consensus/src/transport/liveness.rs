@@ -147,11 +147,6 @@ impl Liveness {
         }
     }
 
-    /// Ends the calls in flight, because their connections are dead.
-    pub(crate) fn end_calls(&self) {
-        self.reset.notify_waiters();
-    }
-
     /// Has the peer probed for a while whenever it is silent.
     pub(crate) fn watch(&self) {
         self.is_watched.store(true, Ordering::Relaxed);
@@ -233,13 +228,14 @@ impl Peer {
         }
     }
 
-    /// Replaces all connections. Calls in flight keep theirs.
-    pub(crate) fn replace_connections(&self) {
+    /// Gives up all connections, and the calls on them.
+    pub(crate) fn reset_connections(&self) {
         let node = self.place.node_id;
         tracing::warn!(%node, "the connections to a peer are dead, and are replaced by new ones");
         self.reconnect(Stalled { control: true, data: true });
         self.calls.clear();
         self.bulk.clear();
+        self.liveness().reset.notify_waiters();
     }
 }
 

@@ -75,12 +75,10 @@ impl StreamProbes {
                 self.second_connection = JoinSet::new();
             }
         } else if let Some(Ok(true)) = self.second_connection.try_join_next() {
-            peer.replace_connections();
+            // This also ends the few calls on a newer connection. They are retried, while those on the
+            // dead ones would wait for long.
+            peer.reset_connections();
             detector.note_streams_replaced();
-            // Otherwise some calls have a connection that works.
-            if detector.is_down() {
-                peer.liveness().end_calls();
-            }
         } else if self.second_connection.is_empty() {
             let (peers, peer) = (Arc::clone(peers), Arc::clone(peer));
             self.second_connection.spawn(async move { peers.try_new_connection(&peer).await });
