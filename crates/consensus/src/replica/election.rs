@@ -212,6 +212,17 @@ impl Replica {
         })
     }
 
+    /// Whether it has had no leader for `time`, although it may campaign and a quorum's nodes respond.
+    pub(crate) fn is_election_overdue(&self, time: Duration) -> bool {
+        let state = self.election.lock();
+        state.leaderless_since.is_some_and(|since| {
+            let view = self.election_view(&state);
+            since + time + view.slack <= view.now
+                && view.is_eligible
+                && view.has_quorum(|voter| !voter.is_lost)
+        })
+    }
+
     /// Whether a leader has reached a replica whose log is still empty, and that leader's node is not
     /// lost. Without a membership, only the shard's descriptor says where the leader is.
     pub(crate) fn has_leader_hint(&self) -> bool {

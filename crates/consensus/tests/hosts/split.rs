@@ -344,6 +344,28 @@ async fn a_follower_that_was_away_gets_the_split_by_the_log() {
     assert_all_there(&cluster, &ids).await;
 }
 
+/// Writes until the other two nodes have purged the logs of both sides past what node `away` has.
+async fn write_until_purged(
+    cluster: &TestCluster,
+    away: usize,
+    sides: [ShardId; 2],
+) -> Vec<AnchorId> {
+    let is_purged = |shard: ShardId| {
+        let group = GroupId { shard: shard.0, incarnation: 1 };
+        let log = |number: usize| cluster.nodes[number].disk.log.group(group).unwrap_or_default();
+        let needed = log(away).last.map_or(5, |last| last.index.max(5));
+        let purged = |number: usize| log(number).purged.map_or(0, |at| at.index);
+        [1, 2].iter().all(|more| needed < purged((away + more) % 3))
+    };
+    let (mut ids, mut item) = (Vec::new(), 1_000);
+    while !sides.into_iter().all(is_purged) {
+        ids.extend(load(cluster, item, 20).await);
+        item += 20;
+        assert!(item < 20_000, "the logs are never purged");
+    }
+    ids
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_was_away_gets_both_sides_by_snapshots() {
     let mut cluster = TestCluster::start_with(3, busy()).await;
@@ -353,25 +375,35 @@ async fn a_follower_that_was_away_gets_both_sides_by_snapshots() {
     let away = (cluster.leader_of(shard).await + 1) % 3;
     cluster.nodes[away].crash(true).await;
     let child = split(&cluster, shard, 1).await;
-    // Until the logs of both sides have been purged past what the follower has.
-    let mut item = 1_000;
-    let is_purged = |shard: ShardId| {
-        let group = GroupId { shard: shard.0, incarnation: 1 };
-        let log = |number: usize| cluster.nodes[number].disk.log.group(group).unwrap_or_default();
-        let needed = log(away).last.map_or(5, |last| last.index.max(5));
-        let purged = |number: usize| log(number).purged.map_or(0, |at| at.index);
-        [1, 2].iter().all(|more| needed < purged((away + more) % 3))
-    };
-    while !(is_purged(shard) && is_purged(child)) {
-        ids.extend(load(&cluster, item, 20).await);
-        item += 20;
-        assert!(item < 20_000, "the logs are never purged");
-    }
+    ids.extend(write_until_purged(&cluster, away, [shard, child]).await);
     cluster.restart(away).await;
     settle(&cluster, whole).await;
     assert_all_there(&cluster, &ids).await;
     let replaced = cluster.nodes[away].heard.replaced.lock().clone();
     assert!(replaced.contains(&shard) && replaced.contains(&child), "{replaced:?}");
+}
+
+/// Two of three nodes run, but only one of them has a replica of the child, and that one does not lead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_child_elects_a_leader_with_the_vote_of_a_node_that_missed_the_split() {
+    let mut cluster = TestCluster::start_with(3, busy()).await;
+    let shard = cluster.create_account("vote", Vec::new()).await[0];
+    let whole = whole_of(&cluster, shard);
+    let mut ids = load(&cluster, 0, 60).await;
+    let away = (cluster.leader_of(shard).await + 1) % 3;
+    cluster.nodes[away].crash(true).await;
+    let child = split(&cluster, shard, 1).await;
+    ids.extend(write_until_purged(&cluster, away, [shard, child]).await);
+    let leader = cluster.leader_of(child).await;
+    cluster.nodes[leader].crash(true).await;
+    cluster.restart(away).await;
+    assert_eq!(settle(&cluster, whole).await.len(), 2);
+    assert_all_there(&cluster, &ids).await;
+
+    ids.extend(load(&cluster, 100, 60).await);
+    cluster.restart(leader).await;
+    settle(&cluster, whole).await;
+    assert_all_there(&cluster, &ids).await;
 }
 
 /// The engine is gone while the child has no file: the parent is rebuilt from before the split, and
