@@ -94,6 +94,10 @@ pub(crate) struct Detector {
     /// The timeout after wrong suspicions, and when it ends.
     doubled: Option<(Duration, Duration)>,
     stalls: StallTimers,
+    /// The watched silence of both streams. A response to a call does not end it, because the call may
+    /// have opened a new connection.
+    stream_silence: Duration,
+    are_streams_down: bool,
 }
 
 impl Detector {
@@ -111,11 +115,19 @@ impl Detector {
         let allowance = seen.round_trip + slack(seen.timer_lag);
         let stalled_after = SILENT_AFTER.max(down_after) + allowance;
         self.stalls.observe(seen.streams, elapsed, stalled_after, self.verdict == Verdict::Silent);
+        let are_quiet = seen.streams.is_control_waiting && !seen.streams.is_data_heard;
+        self.stream_silence = if seen.is_watched && are_quiet {
+            self.stream_silence + elapsed
+        } else {
+            Duration::ZERO
+        };
+        self.are_streams_down = down_after + allowance <= self.stream_silence;
         if seen.is_heard {
             if self.suspected_at.is_some_and(|at| seen.now.saturating_sub(at) <= WRONG_WITHIN) {
                 self.doubled = Some(((2 * timeout).min(down_after), seen.now + DOUBLED_FOR));
             }
-            *self = Self { doubled: self.doubled, stalls: self.stalls, ..Self::default() };
+            (self.silence, self.watched_silence) = (Duration::ZERO, Duration::ZERO);
+            (self.verdict, self.suspected_at) = (Verdict::Alive, None);
             return self.verdict;
         }
         self.silence += elapsed;
@@ -137,8 +149,18 @@ impl Detector {
     }
 
     /// Whether no connection has had a response for an election timeout.
-    pub(crate) fn is_down(&self) -> bool {
+    fn is_down(&self) -> bool {
         Verdict::Down <= self.verdict
+    }
+
+    /// Whether the peer is down, or would be without its responses to calls.
+    pub(crate) fn may_have_dead_connections(&self) -> bool {
+        self.is_down() || self.are_streams_down
+    }
+
+    /// The streams are dialed again, and the new ones get their full time.
+    pub(crate) fn note_streams_replaced(&mut self) {
+        self.stream_silence = Duration::ZERO;
     }
 
     /// Whether large messages do not get through, although small ones did.
@@ -217,6 +239,32 @@ mod tests {
         let busy = Observation { timer_lag: Duration::from_millis(250), ..SILENT };
         assert_eq!(detector.observe(busy, &config), Verdict::Silent);
         assert_eq!(detector.observe(HEARD, &config), Verdict::Alive);
+    }
+
+    #[test]
+    fn responses_to_calls_do_not_hide_dead_streams() {
+        let streams = Streams { is_control_waiting: true, ..HEARD.streams };
+        let calls_only = Observation { streams, ..HEARD };
+        let ticks = |peer: &mut Peer, seen| {
+            (1..100).find(|_| {
+                assert!(!peer.tick(seen), "the peer stays alive");
+                peer.detector.may_have_dead_connections()
+            })
+        };
+        let peer = &mut Peer::default();
+        assert_eq!(ticks(peer, calls_only), Some(15));
+        assert_eq!(ticks(peer, calls_only), Some(1));
+        peer.detector.note_streams_replaced();
+        assert_eq!(ticks(peer, calls_only), Some(15));
+        let data = Streams { is_data_heard: true, ..streams };
+        for (other, expected) in [
+            (HEARD, None),
+            (Observation { streams: data, ..HEARD }, None),
+            (Observation { is_watched: false, ..calls_only }, None),
+            (Observation { timer_lag: Duration::from_millis(25), ..calls_only }, Some(25)),
+        ] {
+            assert_eq!(ticks(peer, other), expected, "{other:?}");
+        }
     }
 
     #[test]

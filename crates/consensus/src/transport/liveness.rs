@@ -23,7 +23,7 @@ use crate::health::stall::{Stalled, Streams};
 
 /// A call that is this old is given up once its peer is silent.
 const CALL_SILENCE_MAX: Duration = Duration::from_secs(8);
-/// How long a new connection to a peer that is down may take to get a response.
+/// How long a new connection to a peer may take to get a response.
 const NEW_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the old connections then have to get one too, as they do after a pause of the peer.
 const OLD_CONNECTION_GRACE: Duration = Duration::from_millis(300);

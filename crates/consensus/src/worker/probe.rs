@@ -186,7 +186,7 @@ impl Target {
         });
         peer.reconnect(self.detector.stalled());
         self.streams.probe_data(peers, peer, now, streams.is_data_heard);
-        self.streams.replace_dead(peers, peer, self.detector.is_down());
+        self.streams.replace_dead(peers, peer, &mut self.detector);
         if peer.refuses() {
             return self.detector.confirm_suspicion();
         }

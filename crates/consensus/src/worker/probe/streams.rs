@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use tokio::task::JoinSet;
 
+use crate::health::liveness::Detector;
 use crate::transport::stream::Answer;
 use crate::transport::{Peer, Peers};
 
@@ -26,7 +27,7 @@ pub(super) struct StreamProbes {
     /// How long the last probe waited while the stream moved bytes.
     last_delay: Duration,
     delay: Duration,
-    /// At most one attempt to reach a peer that is down over a new connection.
+    /// At most one attempt to reach the peer over a new connection.
     second_connection: JoinSet<bool>,
 }
 
@@ -61,15 +62,23 @@ impl StreamProbes {
         }
     }
 
-    /// While a peer is down, tries whether a new connection would reach it.
-    pub(super) fn replace_dead(&mut self, peers: &Arc<Peers>, peer: &Arc<Peer>, is_down: bool) {
+    /// While a peer's connections may be dead, tries whether a new one would reach it.
+    pub(super) fn replace_dead(
+        &mut self,
+        peers: &Arc<Peers>,
+        peer: &Arc<Peer>,
+        detector: &mut Detector,
+    ) {
         // A stream without a connection dials by itself.
-        if !is_down || !peer.control.is_connected() {
+        if !detector.may_have_dead_connections() || !peer.control.is_connected() {
             if !self.second_connection.is_empty() {
                 self.second_connection = JoinSet::new();
             }
         } else if let Some(Ok(true)) = self.second_connection.try_join_next() {
+            // This also ends the few calls on a newer connection. They are retried, while those on the
+            // dead ones would wait for long.
             peer.reset_connections();
+            detector.note_streams_replaced();
         } else if self.second_connection.is_empty() {
             let (peers, peer) = (Arc::clone(peers), Arc::clone(peer));
             self.second_connection.spawn(async move { peers.try_new_connection(&peer).await });
