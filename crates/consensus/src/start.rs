@@ -16,7 +16,7 @@ use crate::transport::MESSAGE_BYTES_MAX;
 use crate::transport::receipt::WithReceipts;
 use crate::worker::{
     catalog_voters, election, health_check, leader_poll, lift_fence, log_compaction, map_collector,
-    map_repair, probe, replica_repair, shard_report, stale_copies,
+    map_repair, missing_voters, probe, replica_repair, shard_report, stale_copies,
 };
 
 impl Host {
@@ -65,6 +65,7 @@ impl Host {
         host.spawn(|host| election::run(Arc::clone(host.registry())));
         host.spawn(|host| leader_poll::run(Arc::clone(host.registry())));
         host.spawn_until_fenced(replica_repair::keep);
+        host.spawn_until_fenced(missing_voters::run);
         host.spawn_until_fenced(lift_fence::run);
         host.spawn(|host| host.open_forever());
         host.spawn_until_fenced(shard_report::keep);

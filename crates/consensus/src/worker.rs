@@ -14,6 +14,7 @@ pub(crate) mod log_compaction;
 pub(crate) mod map_collector;
 pub(crate) mod map_repair;
 pub(crate) mod map_retention;
+pub(crate) mod missing_voters;
 pub(crate) mod probe;
 pub(crate) mod replica_repair;
 pub(crate) mod shard_report;

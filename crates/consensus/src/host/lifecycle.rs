@@ -3,7 +3,7 @@
 //! Which replicas a node has is what its snapshot files say; a replica begins with a file without a
 //! position, and is gone when its last file is. Its [`Card`] says which of its shard's replicas it
 //! is and whether it may found. Two ways to begin: *founded*, as the catalog says at a shard's first
-//! epoch, and *created*, empty, because the shard's leader asks for it; the latter takes part only
+//! epoch, and *created*, empty, because the shard's leader or a voter asks for it; the latter takes part only
 //! as it is told. One way to end: a later descriptor, of the catalog or of the shard's leader, does
 //! not name it.
 //!
@@ -264,10 +264,11 @@ impl Host {
         self.begin(descriptor, replica_id, true).await
     }
 
-    /// Makes an empty replica because the shard's leader asks for it. Asking again changes nothing.
+    /// Makes an empty replica because the shard's leader asks for it, or a voter that needs its vote. Asking
+    /// again changes nothing. One that may have voted is never made again: it would forget what it has promised.
     ///
     /// # Errors
-    /// Why there is none, for the shard's leader.
+    /// Why there is none, for the caller.
     pub(crate) async fn create_replica(
         &self,
         descriptor: &ShardDescriptor,
@@ -277,7 +278,9 @@ impl Host {
         self.remove_half_made(descriptor).await?;
         self.may_hold(descriptor)?;
         let group = group_of(descriptor);
-        let is_ordered = self.is_ordered(descriptor.shard_id, replica_id);
+        // An operator goes on for a while after its replica has become a voter.
+        let is_ordered = self.is_ordered(descriptor.shard_id, replica_id)
+            && descriptor.voters().all(|voter| voter.replica_id != replica_id);
         let card = match Card::read(&self.parts().seams.snapshots, group) {
             Ok(card) => card,
             // An operator under way gives an id out that is later than all before.
@@ -304,6 +307,13 @@ impl Host {
             }
             let destroyed = self.destroy(&other, "another one takes its place").await;
             destroyed.map_err(|error| error.to_string())?;
+        }
+        if card.is_some_and(|card| card.replica_id == replica_id.0 && card.born_of.is_some()) {
+            return Err(format!("a split has made {replica_id} on this node before"));
+        }
+        // The replica that waits may still need the merged sources that are given up below.
+        if self.is_waiting(group) || self.births().of(descriptor.shard_id).is_some() {
+            return Err("a replica of the shard waits on this node".to_owned());
         }
         // What the shard has taken in elsewhere is of no use here without a replica of it.
         self.may_give_up_for(descriptor)?;

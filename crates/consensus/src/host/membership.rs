@@ -92,7 +92,7 @@ pub enum MemberError {
     Refused(String),
 }
 
-/// What a shard's leader tells a node, and a node the catalog's.
+/// What a shard's leader or voter tells a node, and a node the catalog's.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum MemberCall {
     /// Make an empty replica.

@@ -1,7 +1,5 @@
 //! What the leader of a shard sees to by itself: that a joint change is finished, that every member
 //! has something to begin with. That the catalog knows the members: `shard_index`.
-//!
-//! Without a leader, the voters have the missing replicas created whose votes the election needs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +10,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::format::types::PeerNode;
 use crate::host::Host;
-use crate::host::membership::{self, MemberCall};
+use crate::host::membership;
 use crate::replica::Replica;
 use crate::replica::network::Network;
 
@@ -24,19 +22,15 @@ const LOOKS_PER_ROUND: u32 = 5;
 const JOINT_AFTER: Duration = Duration::from_secs(2);
 /// How long a member may be silent about its log before it gets a snapshot.
 const EMPTY_AFTER: Duration = Duration::from_secs(5);
-/// How long a shard may fail to elect a leader before a voter looks for missing replicas, and again.
-const LEADERLESS_AFTER: Duration = Duration::from_secs(2);
 
 /// Since when something has been seen.
 #[derive(Default)]
 struct Memory {
     joint: BTreeMap<ShardId, Duration>,
     empty: BTreeMap<(ShardId, ReplicaId), Duration>,
-    /// The last look for the missing replicas of a shard without a leader.
-    leaderless: BTreeMap<ShardId, Duration>,
 }
 
-/// Looks after the shards that this node leads, and those that nobody leads, for ever.
+/// Looks after the shards that this node leads, for ever.
 pub(crate) async fn keep(host: Host) {
     let mut memory = Memory::default();
     let mut look = 0_u32;
@@ -53,9 +47,6 @@ pub(crate) async fn keep(host: Host) {
         for replica in led {
             memory.finish_joint(&replica, now).await;
             memory.seed_empty(&host, &replica, now);
-        }
-        if is_round {
-            memory.create_missing_voters(&host, now);
         }
     }
 }
@@ -103,7 +94,9 @@ impl Memory {
             let (host, replica) = (host.clone(), replica.clone());
             tokio::spawn(async move {
                 // The matched index is unknown after every election, so the member is asked.
-                if !lacks_log(&host, &replica, node, key.1).await {
+                let network = Network::of(host.parts(), replica.group(), Arc::default());
+                let member = network.client(key.1.0, &PeerNode { node_id: node.0 }, false);
+                if member.has_log().await != Some(false) {
                     return;
                 }
                 if let Err(reason) = host.seed(&replica, node, key.1).await {
@@ -112,49 +105,4 @@ impl Memory {
             });
         }
     }
-
-    /// Has empty replicas created for the voters of shards that cannot elect a leader. A node that learns of
-    /// a split from a snapshot of the parent has no replica of the child, and without its vote there may
-    /// never be a leader to give it one. To Raft the empty replica is a voter that has been slow.
-    fn create_missing_voters(&mut self, host: &Host, now: Duration) {
-        self.leaderless.retain(|_, looked| now.saturating_sub(*looked) < LEADERLESS_AFTER);
-        for replica in host.replicas() {
-            let (shard, state) = (replica.shard_id(), replica.state());
-            // At a shard's first epoch, each node makes its replica when it reads the catalog.
-            if state.descriptor.epoch.is_founding()
-                || self.leaderless.contains_key(&shard)
-                || !replica.is_election_overdue(LEADERLESS_AFTER)
-            {
-                continue;
-            }
-            self.leaderless.insert(shard, now);
-            for voter in state.descriptor.voters() {
-                if voter.replica_id != replica.replica_id() && !host.peers().is_lost(voter.node_id)
-                {
-                    let (host, replica) = (host.clone(), replica.clone());
-                    tokio::spawn(create_if_missing(host, replica, voter.node_id, voter.replica_id));
-                }
-            }
-        }
-    }
-}
-
-/// The node refuses if it has removed this replica, or has any remains of it.
-async fn create_if_missing(host: Host, replica: Arc<Replica>, node: NodeId, replica_id: ReplicaId) {
-    if !lacks_log(&host, &replica, node, replica_id).await {
-        return;
-    }
-    let descriptor = Box::new(replica.state().descriptor.clone());
-    let call = MemberCall::Create { descriptor, replica_id };
-    if let Err(reason) = host.tell_member(node, &call).await {
-        let shard = replica.shard_id();
-        tracing::debug!(%shard, %node, reason, "a voter's missing replica was not created");
-    }
-}
-
-/// Whether a member's node responds, and has no log of the shard that it may vote with.
-async fn lacks_log(host: &Host, replica: &Replica, node: NodeId, member: ReplicaId) -> bool {
-    let network = Network::of(host.parts(), replica.group(), Arc::default());
-    let member = network.client(member.0, &PeerNode { node_id: node.0 }, false);
-    member.has_log().await == Some(false)
 }

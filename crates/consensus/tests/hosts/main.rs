@@ -21,6 +21,7 @@ mod log_bytes;
 mod map_store;
 mod members;
 mod merge;
+mod missing_voters;
 mod power;
 mod protocol;
 mod quiescence;

@@ -345,7 +345,7 @@ async fn a_follower_that_was_away_gets_the_split_by_the_log() {
 }
 
 /// Writes until the other two nodes have purged the logs of both sides past what node `away` has.
-async fn write_until_purged(
+pub(crate) async fn write_until_purged(
     cluster: &TestCluster,
     away: usize,
     sides: [ShardId; 2],
@@ -381,29 +381,6 @@ async fn a_follower_that_was_away_gets_both_sides_by_snapshots() {
     assert_all_there(&cluster, &ids).await;
     let replaced = cluster.nodes[away].heard.replaced.lock().clone();
     assert!(replaced.contains(&shard) && replaced.contains(&child), "{replaced:?}");
-}
-
-/// Two of three nodes run, but only one of them has a replica of the child, and that one does not lead.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_child_elects_a_leader_with_the_vote_of_a_node_that_missed_the_split() {
-    let mut cluster = TestCluster::start_with(3, busy()).await;
-    let shard = cluster.create_account("vote", Vec::new()).await[0];
-    let whole = whole_of(&cluster, shard);
-    let mut ids = load(&cluster, 0, 60).await;
-    let away = (cluster.leader_of(shard).await + 1) % 3;
-    cluster.nodes[away].crash(true).await;
-    let child = split(&cluster, shard, 1).await;
-    ids.extend(write_until_purged(&cluster, away, [shard, child]).await);
-    let leader = cluster.leader_of(child).await;
-    cluster.nodes[leader].crash(true).await;
-    cluster.restart(away).await;
-    assert_eq!(settle(&cluster, whole).await.len(), 2);
-    assert_all_there(&cluster, &ids).await;
-
-    ids.extend(load(&cluster, 100, 60).await);
-    cluster.restart(leader).await;
-    settle(&cluster, whole).await;
-    assert_all_there(&cluster, &ids).await;
 }
 
 /// The engine is gone while the child has no file: the parent is rebuilt from before the split, and
