@@ -109,7 +109,9 @@ impl Site {
     /// Starts a node, and waits until it serves at its address.
     async fn serve(&self, node: &NodeState) -> Machine {
         let machine = self.run(node);
-        node.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+        if let Err(error) = node.http_port().wait_until_ready(LIVENESS_MAX).await {
+            panic!("{}: {error}\n{}", node.name, fs::read_to_string(&node.log_file).unwrap());
+        }
         self.registered(node, &node.peer_address.to_string()).await;
         machine
     }
