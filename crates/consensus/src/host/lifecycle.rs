@@ -265,7 +265,7 @@ impl Host {
     }
 
     /// Makes an empty replica because the shard's leader asks for it, or a voter that needs its vote. Asking
-    /// again changes nothing. One that may have voted is never made again: it would forget what it has promised.
+    /// again changes nothing. A broken voter or a split's child is not made again: it would forget its promises.
     ///
     /// # Errors
     /// Why there is none, for the caller.

@@ -108,6 +108,11 @@ async fn a_broken_voter_is_not_created_again_while_the_operator_that_added_it_ru
         states.all(|state| state.descriptor.voters().all(|it| it.node_id != old)).then_some(())
     })
     .await;
+    // Only its catalog tells a node that the files of a replica are missing.
+    eventually("the catalog names the new replica", || {
+        cluster.nodes[3].host().catalog().borrow().shards[&shard].replica_on(new)
+    })
+    .await;
 
     cluster.nodes[3].crash(false).await;
     cluster.nodes[3].disk.snapshots().remove_group(group(shard)).unwrap();
