@@ -48,7 +48,12 @@ pub(crate) fn failed(status: &Status) -> (Origin, ReceivedFailure) {
     if let Some(error) = HandshakeError::find(status).filter(|error| error.is_permanent()) {
         failure.metadata.insert(METADATA_TLS.to_owned(), error.label().to_owned());
     }
-    (Origin::of(status), failure)
+    let origin = Origin::of(status);
+    // tonic says UNKNOWN for a broken connection. gRPC specifies UNAVAILABLE, which callers try again.
+    if origin != Origin::Answered && failure.code == Code::Unknown {
+        failure.code = Code::Unavailable;
+    }
+    (origin, failure)
 }
 
 /// UNAVAILABLE, if a proxy has answered in the place of a node that it could not reach in time. tonic

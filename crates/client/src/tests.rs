@@ -417,30 +417,49 @@ async fn a_write_that_never_left_is_certain_not_to_have_been_done() {
     assert!(1 < error.attempts());
 }
 
-#[tokio::test]
-async fn a_connection_that_breaks_leaves_the_outcome_unknown() {
+/// An endpoint that sends `frames` and closes its connection once a request with the text "marker" has come.
+async fn breaking_endpoint(frames: &'static [u8]) -> ClientConfig {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut config = config(&[]);
-    config.endpoints = vec![listener.local_addr().unwrap().to_string()];
-    config.direct = false;
-    config.deadline = Duration::from_secs(1);
+    let endpoints = vec![listener.local_addr().unwrap().to_string()];
     tokio::spawn(async move {
         const EMPTY_SETTINGS_FRAME: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
         while let Ok((mut connection, _)) = listener.accept().await {
             connection.write_all(&EMPTY_SETTINGS_FRAME).await.unwrap();
-            // It breaks once the write has arrived. Before that, the client knows that it has not.
+            // It breaks once the request has arrived. Before that, the client knows that it has not.
             let mut received = Vec::new();
             while !String::from_utf8_lossy(&received).contains("marker")
                 && connection.read_buf(&mut received).await.is_ok_and(|bytes| 0 < bytes)
             {
             }
+            connection.write_all(frames).await.unwrap();
         }
     });
+    ClientConfig { endpoints, direct: false, ..config(&[]) }
+}
+
+#[tokio::test]
+async fn a_connection_that_breaks_leaves_the_outcome_unknown() {
+    let config = ClientConfig { deadline: Duration::from_secs(1), ..breaking_endpoint(&[]).await };
     let client = Client::connect(config).await.unwrap();
     let marked = v1::Anchor { tags: vec!["marker".to_owned()], ..anchor() };
     let error = client.create_anchor(marked).await.unwrap_err();
     assert_eq!(error.reason(), Some(Reason::CommitUnknown), "{error:?}");
     assert!(error.unknown_request_id().is_some());
+}
+
+#[tokio::test]
+async fn a_read_whose_last_connection_breaks_is_unavailable() {
+    /// The HEADERS frame of stream 1, with `:status: 200`.
+    const RESPONSE_HEAD: &[u8] = &[0, 0, 1, 1, 4, 0, 0, 0, 1, 0x88];
+    for (frames, multiplexed) in [(RESPONSE_HEAD, false), (RESPONSE_HEAD, true), (&[], false)] {
+        let mut config = ClientConfig { multiplexed, ..breaking_endpoint(frames).await };
+        // There is no time for a second try.
+        config.retry.pause_min = 4 * config.deadline;
+        config.retry.pause_max = 4 * config.deadline;
+        let client = Client::connect(config).await.unwrap();
+        let error = client.get_anchor("alias:marker").await.unwrap_err();
+        assert_eq!((error.code(), error.attempts()), (Code::Unavailable, 1), "{error:?}");
+    }
 }
 
 #[tokio::test]
