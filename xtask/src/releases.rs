@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use crate::step::{Done, cargo_for_release, command, optional_command};
 
 /// The commit of the release that a cluster can be upgraded from node by node.
-const PREVIOUS: &str = "c7ae13a";
+const PREVIOUS: &str = "dc38d13";
 
 /// Runs `buf breaking` against each recorded descriptor set.
 ///

@@ -49,7 +49,9 @@ pub use config::{ConsensusConfig, Identity};
 pub use error::LeaderHint;
 pub use error::{CallError, FailoverError, ProposeError, ReadError};
 pub use format::map_row::INLINE_BYTES_MAX;
-pub use format::protocol::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_8, FORMAT_9};
+pub use format::protocol::{
+    FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_8, FORMAT_9, FORMAT_10,
+};
 pub use health::clock::is_far_ahead;
 pub use health::leadership::ElectionCause;
 pub use health::{FitnessReport, Trouble};

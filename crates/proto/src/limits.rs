@@ -138,6 +138,8 @@ pub const FEATURE_FORMAT_7: &str = "format-7";
 pub const FEATURE_FORMAT_8: &str = "format-8";
 /// The same for data format 9.
 pub const FEATURE_FORMAT_9: &str = "format-9";
+/// The same for data format 10.
+pub const FEATURE_FORMAT_10: &str = "format-10";
 /// Bytes of the evidence in a request or response of Localize, at most.
 pub const LOCALIZE_EVIDENCE_BYTES_MAX: usize = 8_192;
 /// The first backup format that may hold audiences and links.

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::DataDirError;
 
 /// The format that this build writes once it is finalized. It reads this one and all earlier ones.
-pub const DATA_FORMAT: u32 = 9;
+pub const DATA_FORMAT: u32 = 10;
 
 /// The oldest format that this build writes. A directory keeps a later one until it is finalized.
 const PREVIOUS_FORMAT: u32 = 2;

@@ -303,7 +303,7 @@ async fn check_data(directory: &Path) {
     run(&["cluster", "finalize"]).unwrap();
     check_conversion(&cluster, directory).await;
     for node in &nodes {
-        assert_eq!(stamp(directory, &node.name), 9, "{}", node.name);
+        assert_eq!(stamp(directory, &node.name), 10, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
         assert!(!log.contains("damaged"), "{log}");
     }

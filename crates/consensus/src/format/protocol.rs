@@ -9,9 +9,9 @@ use anchorhold_proto::peer_v1::ProtocolRange;
 /// The protocol versions that this build speaks. Version 1 has no fence, so a node that speaks it
 /// would let a failed-over region back in. A node offers those from its format stamp on, so one
 /// with the data of release 0.1.0 offers 2. A peer must also offer [`PREVIOUS`] or a later one.
-pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: FORMAT_9 };
+pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: FORMAT_10 };
 /// The newest version of the previous release, which is the oldest that may be a peer.
-const PREVIOUS: u32 = FORMAT_8;
+const PREVIOUS: u32 = FORMAT_9;
 
 /// The format of release 0.2.0. A feature names the format that brought it, never the newest one: it
 /// must go on working while a later upgrade is not finalized.
@@ -28,6 +28,8 @@ pub const FORMAT_7: u32 = 7;
 pub const FORMAT_8: u32 = 8;
 /// The format of release 0.8.0.
 pub const FORMAT_9: u32 = 9;
+/// The format of release 0.9.0.
+pub const FORMAT_10: u32 = 10;
 
 /// Why two nodes cannot talk. The text reads the same in the logs of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,8 +42,8 @@ pub(crate) enum ProtocolError {
     Unversioned,
     /// The peer is older than the previous release.
     #[error(
-        "a node runs a release older than 0.7.0, which cannot be in one cluster with 0.8.0: \
-         upgrade all nodes to 0.7.0 first, one release at a time, or stop all nodes, replace the \
+        "a node runs a release older than 0.8.0, which cannot be in one cluster with 0.9.0: \
+         upgrade all nodes to 0.8.0 first, one release at a time, or stop all nodes, replace the \
          binary, and start all nodes"
     )]
     TooOld,
@@ -99,18 +101,18 @@ mod tests {
     fn releases_before_the_previous_one_are_refused_with_the_upgrade_path() {
         for stamp in SUPPORTED.min..=SUPPORTED.max {
             let own = ProtocolRange { min: stamp, ..SUPPORTED };
-            for max in 2..=7 {
+            for max in 2..=8 {
                 let error = negotiate(own, Some(ProtocolRange { min: 2, max })).unwrap_err();
-                assert!(error.to_string().contains("upgrade all nodes to 0.7.0 first"), "{error}");
+                assert!(error.to_string().contains("upgrade all nodes to 0.8.0 first"), "{error}");
             }
         }
     }
 
     #[test]
     fn the_previous_release_and_this_one_are_accepted_with_data_of_any_earlier_format() {
-        for stamp in 2..=8 {
+        for stamp in 2..=9 {
             let own = ProtocolRange { min: stamp, ..SUPPORTED };
-            assert_eq!(negotiate(own, Some(ProtocolRange { min: stamp, max: 8 })), Ok(8));
+            assert_eq!(negotiate(own, Some(ProtocolRange { min: stamp, max: 9 })), Ok(9));
             assert_eq!(negotiate(own, Some(own)), Ok(SUPPORTED.max));
         }
     }

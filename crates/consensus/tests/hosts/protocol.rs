@@ -14,10 +14,10 @@ use crate::support::{TestCluster, eventually, test_config};
 
 /// The call that asks for a node's health.
 const HEALTH_CALL: u32 = 3;
-const TOO_OLD: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 7 });
-const PREVIOUS_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 8 });
-const NOT_FINALIZED: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 9 });
-const NEXT_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 10 });
+const TOO_OLD: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 8 });
+const PREVIOUS_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 9 });
+const NOT_FINALIZED: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 10 });
+const NEXT_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 11 });
 const FAR_AHEAD: Option<ProtocolRange> = Some(ProtocolRange { min: 90, max: 99 });
 
 async fn connect(cluster: &TestCluster) -> PeerClient<Channel> {
@@ -61,15 +61,15 @@ async fn join(cluster: &TestCluster, protocol: Option<ProtocolRange>) -> Result<
 async fn a_handshake_needs_a_protocol_version_in_common() {
     let cluster = TestCluster::start_unfinalized(2, test_config()).await;
     let host = cluster.nodes[0].host();
-    assert_eq!(eventually("both are heard", || host.cluster_protocol()).await, 9);
+    assert_eq!(eventually("both are heard", || host.cluster_protocol()).await, 10);
     call(&cluster, NEXT_RELEASE).await.unwrap();
-    assert_eq!(host.cluster_protocol(), Some(9));
+    assert_eq!(host.cluster_protocol(), Some(10));
     call(&cluster, PREVIOUS_RELEASE).await.unwrap();
     assert!(!host.protocol().is_finalized());
     let refused = call(&cluster, FAR_AHEAD).await.unwrap_err();
-    assert!(refused.message().contains("one speaks 2-9, the other 90-99"), "{refused}");
+    assert!(refused.message().contains("one speaks 2-10, the other 90-99"), "{refused}");
     let refused = call(&cluster, TOO_OLD).await.unwrap_err();
-    assert!(refused.message().contains("upgrade all nodes to 0.7.0 first"), "{refused}");
+    assert!(refused.message().contains("upgrade all nodes to 0.8.0 first"), "{refused}");
     let refused = call(&cluster, None).await.unwrap_err();
     assert!(refused.message().contains("stop all nodes, replace the binary"), "{refused}");
 }
@@ -79,7 +79,7 @@ async fn only_a_node_with_a_protocol_version_in_common_is_registered() {
     let cluster = TestCluster::start_unfinalized(1, test_config()).await;
     let host = cluster.nodes[0].host();
     let refused = join(&cluster, TOO_OLD).await.unwrap_err();
-    assert!(refused.message().contains("upgrade all nodes to 0.7.0 first"), "{refused}");
+    assert!(refused.message().contains("upgrade all nodes to 0.8.0 first"), "{refused}");
     let refused = join(&cluster, None).await.unwrap_err();
     assert!(refused.message().contains("stop all nodes, replace the binary"), "{refused}");
     let refused = join(&cluster, FAR_AHEAD).await.unwrap_err();
@@ -112,16 +112,16 @@ async fn finalizing_waits_for_every_node_and_then_shuts_the_previous_release_out
     cluster.write(shard, 0).await;
     let finalized = cluster.nodes[0].host().protocol().finalize().await.unwrap();
     assert_eq!((finalized.nodes, finalized.pending), (ids(&cluster, &[0, 1, 2]), Vec::new()));
-    assert_eq!(stamps(&cluster), [9, 9, 9]);
+    assert_eq!(stamps(&cluster), [10, 10, 10]);
     assert!(cluster.nodes.iter().all(|node| node.host().protocol().is_finalized()));
     cluster.write(shard, 1).await;
 
     let refused = call(&cluster, PREVIOUS_RELEASE).await.unwrap_err();
-    assert!(refused.message().contains("one speaks 9-9, the other 2-8"), "{refused}");
+    assert!(refused.message().contains("one speaks 10-10, the other 2-9"), "{refused}");
     join(&cluster, PREVIOUS_RELEASE).await.unwrap_err();
     // The response may be in the new format, so it tells a caller that is not finalized yet.
     let hello = PeerHello::decode(call(&cluster, NOT_FINALIZED).await.unwrap().hello).unwrap();
-    assert_eq!(hello.protocol, Some(ProtocolRange { min: 9, max: 9 }));
+    assert_eq!(hello.protocol, Some(ProtocolRange { min: 10, max: 10 }));
     let new = cluster.add_node("local", 1).await;
     assert!(cluster.nodes[new].host().protocol().is_finalized());
 }
@@ -147,5 +147,5 @@ async fn a_node_receives_no_entry_of_a_finalized_cluster_before_its_stamp_is_dur
 
     cluster.nodes[full].disk.format.is_full.store(false, Ordering::SeqCst);
     eventually("it catches up", || (replica.state().anchors == 20).then_some(())).await;
-    assert_eq!(stamps(&cluster), [9, 9, 9]);
+    assert_eq!(stamps(&cluster), [10, 10, 10]);
 }

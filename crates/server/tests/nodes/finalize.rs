@@ -28,7 +28,7 @@ fn gate(cluster: &Cluster, node: usize) -> Option<Reason> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
     let mut cluster = Cluster::start(3).await;
-    assert_eq!(stamps(&cluster), [9; 3]);
+    assert_eq!(stamps(&cluster), [10; 3]);
     cluster.unfinalize(2).await;
     cluster.add(0).await;
     cluster.wait_healthy().await;
@@ -56,8 +56,8 @@ async fn a_new_cluster_is_finalized_and_an_upgraded_one_only_on_command() {
         let done = admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap().into_inner();
         let names = done.node_ids.iter().map(|id| anchorhold_model::NodeId(*id).to_string());
         assert_eq!(names.collect::<Vec<_>>(), ["n1", "n2", "n3", "n4"]);
-        assert_eq!(done.data_format, 9);
-        assert_eq!(stamps(&cluster), [9; 4]);
+        assert_eq!(done.data_format, 10);
+        assert_eq!(stamps(&cluster), [10; 4]);
     }
     assert_eq!(gate(&cluster, 3), None);
     for node in 0..4 {
@@ -84,7 +84,7 @@ async fn a_cluster_of_format_3_keeps_its_features_and_announces_format_4_once_it
     assert_eq!(before.features, ["jpeg"]);
     assert_eq!(
         after.features.join(" "),
-        "format-4 format-5 format-6 format-7 format-8 format-9 jpeg"
+        "format-4 format-5 format-6 format-7 format-8 format-9 format-10 jpeg"
     );
 }
 

@@ -68,7 +68,7 @@ from anchorhold._types import (
 )
 from anchorhold._watch import Event, Watch
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 __all__ = [
     "Accuracy",

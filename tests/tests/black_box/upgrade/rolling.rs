@@ -249,7 +249,7 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
     {
         upgrade.roll(binary, kills_leaders).await;
     }
-    assert_eq!(terminal.json("cluster finalize")["data_format"], 9);
+    assert_eq!(terminal.json("cluster finalize")["data_format"], 10);
     upgrade.check_features().await;
     upgrade.kill_leader("b1").await;
 

@@ -284,7 +284,7 @@ impl FailoverStore for FailoverFile {
 }
 
 /// The format of a new cluster. `TestCluster` checks that no newer one exists.
-pub(crate) const NEWEST_FORMAT: u32 = 9;
+pub(crate) const NEWEST_FORMAT: u32 = 10;
 
 /// A node's `format` file.
 pub(crate) struct FormatFile {

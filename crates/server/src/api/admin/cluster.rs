@@ -15,7 +15,7 @@ use anchorhold_proto::convert::{
 use anchorhold_proto::limits::page_size;
 use anchorhold_proto::limits::{
     FEATURE_FORMAT_4, FEATURE_FORMAT_5, FEATURE_FORMAT_6, FEATURE_FORMAT_7, FEATURE_FORMAT_8,
-    FEATURE_FORMAT_9, FEATURE_JPEG,
+    FEATURE_FORMAT_9, FEATURE_FORMAT_10, FEATURE_JPEG,
 };
 use anchorhold_proto::text::uuid_text;
 use anchorhold_proto::v1::{TokenScope, token_scope};
@@ -504,6 +504,7 @@ fn server_info(call: &Call) -> wire::GetServerInfoResponse {
         protocol.has_format(anchorhold_consensus::FORMAT_7).then_some(FEATURE_FORMAT_7),
         protocol.has_format(anchorhold_consensus::FORMAT_8).then_some(FEATURE_FORMAT_8),
         protocol.has_format(anchorhold_consensus::FORMAT_9).then_some(FEATURE_FORMAT_9),
+        protocol.has_format(anchorhold_consensus::FORMAT_10).then_some(FEATURE_FORMAT_10),
         core.current_limits().accept_pixels.then_some(FEATURE_JPEG),
     ];
     wire::GetServerInfoResponse {
