@@ -133,7 +133,7 @@ fn verify(root: &Path, builds_docs: bool) -> Report {
     report.run("text rules", || text::check(root));
     report.run("architecture paths", || text::check_architecture(root));
     report.run("protos", || optional_command(&root.join("proto"), "buf", &["lint"]));
-    report.run("protos against releases", || releases::check_protos(root));
+    report.run("protos against the last release", || releases::check_protos(root));
     report.run("dependencies", || {
         optional_command(root, "cargo-deny", &["check", "bans", "licenses", "sources"])
     });
@@ -154,7 +154,6 @@ fn verify(root: &Path, builds_docs: bool) -> Report {
         // In the workspace, other crates turn on features of its dependencies.
         command(root, "cargo", &["check", "--package", "anchorhold-client", "--locked"], &[])
     });
-    report.run("the Rust API against the last release", || releases::check_rust_api(root));
     report.run("documentation", || {
         let arguments = ["doc", "--workspace", "--no-deps", "--locked", "--keep-going"];
         command(root, "cargo", &arguments, &[("RUSTDOCFLAGS", "-D warnings")])

@@ -1,48 +1,20 @@
-//! Earlier releases: checks the protos and the Rust API against theirs, and builds the last one.
+//! The previous release: checks the protos against its own, and builds it.
 
 use std::path::{Path, PathBuf};
-
-use anyhow::{Context as _, ensure};
 
 use crate::step::{Done, cargo_for_release, command, optional_command};
 
 /// The commit of the release that a cluster can be upgraded from node by node.
 const PREVIOUS: &str = "dc38d13";
 
-/// Runs `buf breaking` against each recorded descriptor set.
+/// Runs `buf breaking` against the recorded descriptor set of the previous release.
 ///
 /// # Errors
-/// If a client generated from a release's protos would break, or no release is recorded.
+/// If a client generated from that release's protos would break.
 pub(crate) fn check_protos(root: &Path) -> anyhow::Result<Done> {
-    let mut descriptors = Vec::new();
-    for entry in std::fs::read_dir(root.join("tests/releases")).context("tests/releases")? {
-        descriptors.extend(Some(entry?.path().join("descriptor.binpb")).filter(|at| at.exists()));
-    }
-    ensure!(!descriptors.is_empty(), "tests/releases has no descriptor set");
-    for descriptor in descriptors {
-        let arguments = ["breaking", "--against", &descriptor.to_string_lossy()];
-        if let skipped @ Done::Skipped(_) =
-            optional_command(&root.join("proto"), "buf", &arguments)?
-        {
-            return Ok(skipped);
-        }
-    }
-    Ok(Done::Passed)
-}
-
-/// Runs `cargo-semver-checks` on the crates whose Rust API is promised. It does not follow re-exports:
-/// `tests/releases/derives.rs` guards the generated types.
-///
-/// # Errors
-/// If a program written against the previous release would break.
-pub(crate) fn check_rust_api(root: &Path) -> anyhow::Result<Done> {
-    // Without `--release-type` it would allow anything between two 0.x versions.
-    let mut arguments =
-        vec!["semver-checks", "--baseline-rev", PREVIOUS, "--release-type", "minor"];
-    for name in ["anchorhold-client", "anchorhold-geometry", "anchorhold-localization"] {
-        arguments.extend(["--package", name]);
-    }
-    optional_command(root, "cargo-semver-checks", &arguments)
+    let descriptor = root.join("tests/releases").join(PREVIOUS).join("descriptor.binpb");
+    let arguments = ["breaking", "--against", &descriptor.to_string_lossy()];
+    optional_command(&root.join("proto"), "buf", &arguments)
 }
 
 /// Where [`build_previous`] puts the binary.

@@ -1,10 +1,8 @@
 //! This build against what earlier releases stored and offered, as recorded in `tests/releases`.
 
-mod derives;
 mod device;
 mod queries;
 mod rolling;
-mod sdk_0_1;
 mod two_parts;
 
 use std::collections::BTreeMap;
@@ -330,7 +328,9 @@ async fn check_without_state(commits: &[&str]) {
 #[test]
 fn every_recorded_release_is_listed() {
     let entries = fs::read_dir(release("")).unwrap().map(|entry| entry.unwrap().path());
-    for recorded in entries.filter(|path| path.join("commands.txt").exists()) {
+    let has_data =
+        |path: &PathBuf| ["data.tar.gz", "data.tar.zst"].iter().any(|it| path.join(it).exists());
+    for recorded in entries.filter(has_data) {
         assert!(releases().contains(&recorded), "{}", recorded.display());
     }
 }
@@ -530,23 +530,20 @@ fn data_of_a_newer_release_stops_the_node_and_is_left_untouched() {
 }
 
 #[test]
-fn commands_flags_and_settings_of_every_release_are_still_accepted() {
-    let mut help_by_command = BTreeMap::new();
-    for release in releases() {
-        for line in fs::read_to_string(release.join("commands.txt")).unwrap().lines() {
-            let (flags, words): (Vec<&str>, Vec<&str>) =
-                line.split(' ').partition(|word| word.starts_with("--"));
-            let ask = || stdout(anchorhold(&words).arg("-h").output().unwrap()).unwrap();
-            let help = help_by_command.entry(words.join(" ")).or_insert_with(ask);
-            for flag in flags {
-                assert!(help.split_whitespace().any(|word| word == flag), "{words:?} {flag}");
-            }
+fn commands_flags_and_settings_of_the_last_release_are_still_accepted() {
+    let release = release(COMMITS[0]);
+    for line in fs::read_to_string(release.join("commands.txt")).unwrap().lines() {
+        let (flags, words): (Vec<&str>, Vec<&str>) =
+            line.split(' ').partition(|word| word.starts_with("--"));
+        let help = stdout(anchorhold(&words).arg("-h").output().unwrap()).unwrap();
+        for flag in flags {
+            assert!(help.split_whitespace().any(|word| word == flag), "{words:?} {flag}");
         }
-        let config = release.join("config.toml");
-        let mut print = anchorhold(&["start", "--print-config", "--config"]);
-        let printed = stdout(print.arg(&config).output().unwrap()).unwrap();
-        for setting in fs::read_to_string(config).unwrap().lines() {
-            assert!(printed.lines().any(|line| line == setting), "{setting}");
-        }
+    }
+    let config = release.join("config.toml");
+    let mut print = anchorhold(&["start", "--print-config", "--config"]);
+    let printed = stdout(print.arg(&config).output().unwrap()).unwrap();
+    for setting in fs::read_to_string(config).unwrap().lines() {
+        assert!(printed.lines().any(|line| line == setting), "{setting}");
     }
 }

@@ -36,12 +36,7 @@ pub(super) fn is_public(method: &MethodDescriptor) -> bool {
 /// The messages and enums of ours that these methods use, by name.
 pub(super) fn types<'a>(methods: impl IntoIterator<Item = &'a MethodDescriptor>) -> Vec<Kind> {
     let ends = methods.into_iter().flat_map(|method| [method.input(), method.output()]);
-    types_within(ends)
-}
-
-/// These messages, and the messages and enums of ours that they hold, by name.
-pub(super) fn types_within(messages: impl Iterator<Item = MessageDescriptor>) -> Vec<Kind> {
-    let (mut open, mut found) = (Vec::from_iter(messages.map(Kind::Message)), Vec::new());
+    let (mut open, mut found) = (Vec::from_iter(ends.map(Kind::Message)), Vec::new());
     while let Some(kind) = open.pop() {
         if !full_name(&kind).starts_with("anchorhold.") || found.contains(&kind) {
             continue;
