@@ -36,12 +36,6 @@ fn main() -> Result<(), Box<dyn Error>> {
     if std::env::var_os("CARGO_FEATURE_SERVICES").is_some() {
         config.service_generator(Box::new(Services::new()));
     }
-    // A release had these, and prost does not derive them beside a repeated message.
-    for message in
-        ["Issuer", "KnownIdsIssuer", "SetIssuerRequest", "GetClusterStatusResponse", "Node"]
-    {
-        config.message_attribute(format!(".anchorhold.admin.v1.{message}"), "#[derive(Eq, Hash)]");
-    }
     if std::env::var_os("CARGO_FEATURE_JSON").is_some() {
         derive_json(&mut config, &descriptors);
     }
@@ -84,9 +78,6 @@ fn derive_json(config: &mut Config, descriptors: &FileDescriptorSet) {
                 }
             } else if field.proto3_optional() || field.r#type() == Type::Message && !is_list {
                 add(field.name(), "skip_serializing_if = \"Option::is_none\"");
-            } else if ["feature_map_format", "expression", "order_by"].contains(&field.name()) {
-                // A node of an earlier release refuses the field in JSON.
-                add(field.name(), "skip_serializing_if = \"String::is_empty\"");
             }
             let module = match (field.r#type(), kind) {
                 (Type::Bytes, _) => "bytes",
@@ -129,20 +120,6 @@ impl ServiceGenerator for Services {
             "anchorhold.v1" => self.public_servers.generate(service, code),
             _ => self.servers.generate(service, code),
         }
-        add_default_body(code, "count_anchors");
-    }
-}
-
-/// Lets a method of a server's trait answer `UNIMPLEMENTED`, so that mocks from before that method still
-/// compile. tonic's own default stubs would change the types of the streaming methods.
-fn add_default_body(code: &mut String, method: &str) {
-    let declared = code.rfind(&format!("async fn {method}"));
-    let end = declared.and_then(|start| Some(start + code[start..].find([';', '{'])?));
-    if let Some(end) = end.filter(|end| code[*end..].starts_with(';')) {
-        code.replace_range(
-            end..=end,
-            "{ drop(request); Err(tonic::Status::unimplemented(\"not implemented\")) }",
-        );
     }
 }
 

@@ -17,7 +17,6 @@
 pub mod advice;
 #[cfg(feature = "services")]
 mod codec;
-mod compat;
 pub mod convert;
 #[cfg(feature = "status")]
 pub mod credential;

@@ -332,6 +332,13 @@ impl AnchorService for Node {
         Ok(Response::new(reply))
     }
 
+    async fn count_anchors(
+        &self,
+        _: Request<v1::CountAnchorsRequest>,
+    ) -> Result<Response<v1::CountAnchorsResponse>, Status> {
+        Err(Status::unimplemented("no test needs it"))
+    }
+
     async fn batch_create_anchors(
         &self,
         _: Request<v1::BatchCreateAnchorsRequest>,
