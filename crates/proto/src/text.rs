@@ -1,5 +1,9 @@
 //! Text forms of values: UUIDs, hexadecimal, checksums, counts.
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+use uuid::Uuid;
+use uuid::fmt::Hyphenated;
+
 /// The 64-bit FNV-1a hash. Finds every change of one byte, and others but for one in 2^64; no
 /// protection against someone who means harm, which tokens do not need: they grant nothing.
 ///
@@ -10,71 +14,31 @@ pub(crate) fn fnv1a(bytes: &[u8]) -> u64 {
     })
 }
 
-const HEX: &[u8; 16] = b"0123456789abcdef";
-
 /// Lower-case hexadecimal.
 pub fn to_hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        text.push(char::from(HEX[usize::from(byte >> 4)]));
-        text.push(char::from(HEX[usize::from(byte & 15)]));
-    }
-    text
+    HEXLOWER.encode(bytes)
 }
 
 /// Reads lower-case hexadecimal; `None` if it is anything else.
 pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    if !text.len().is_multiple_of(2) {
-        return None;
-    }
-    text.as_bytes()
-        .chunks_exact(2)
-        .map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?))
-        .collect()
+    HEXLOWER.decode(text.as_bytes()).ok()
 }
 
-fn digit(character: u8) -> Option<u8> {
-    match character {
-        b'0'..=b'9' => Some(character - b'0'),
-        b'a'..=b'f' => Some(character - b'a' + 10),
-        _ => None,
-    }
-}
-
-/// A hyphenated UUID in lower case. The hot path of every reply: no formatting machinery.
+/// A hyphenated UUID in lower case.
 pub fn uuid_text(number: u128) -> String {
-    let mut text = String::with_capacity(36);
-    for (position, byte) in number.to_be_bytes().into_iter().enumerate() {
-        if matches!(position, 4 | 6 | 8 | 10) {
-            text.push('-');
-        }
-        text.push(char::from(HEX[usize::from(byte >> 4)]));
-        text.push(char::from(HEX[usize::from(byte & 15)]));
-    }
-    text
+    String::from(&*Uuid::from_u128(number).hyphenated().encode_lower(&mut Uuid::encode_buffer()))
 }
 
 /// Reads a hyphenated UUID of any version, in either case; `None` if it is anything else.
 pub fn uuid_number(text: &str) -> Option<u128> {
-    if text.len() != 36 {
-        return None;
-    }
-    let mut number = 0_u128;
-    for (position, character) in text.bytes().enumerate() {
-        if matches!(position, 8 | 13 | 18 | 23) {
-            if character != b'-' {
-                return None;
-            }
-        } else {
-            number = number << 4 | u128::from(digit(character.to_ascii_lowercase())?);
-        }
-    }
-    Some(number)
+    // The parser also takes other spellings, which have other lengths.
+    let uuid = Uuid::try_parse(text).ok().filter(|_| text.len() == Hyphenated::LENGTH)?;
+    Some(uuid.as_u128())
 }
 
 /// Reads `N` bytes from hexadecimal digits in either case; `None` if it is anything else.
 pub fn array_from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    from_hex(&text.to_ascii_lowercase())?.try_into().ok()
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 /// A number with commas between thousands.
@@ -132,6 +96,34 @@ mod tests {
         fn any_text_is_read_without_a_panic(text: String) {
             let _ = uuid_number(&text);
             let _ = from_hex(&text);
+        }
+    }
+
+    #[test]
+    fn a_uuid_has_one_spelling_in_either_case() {
+        let (number, text) =
+            (0x0123_4567_89ab_cdef_0011_2233_4455_66ff, "01234567-89ab-cdef-0011-2233445566ff");
+        assert_eq!(uuid_text(number), text);
+        let others = [
+            text.replace('-', ""),
+            format!("{{{text}}}"),
+            format!("urn:uuid:{text}"),
+            format!("{text} "),
+            text.replace("7-8", "-78"),
+            text.replace("01234", "+1234"),
+            text.replace("ff", "é"),
+        ];
+        for other in others {
+            assert_eq!(uuid_number(&other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn only_an_array_is_read_from_upper_case_hexadecimal() {
+        assert_eq!(to_hex(&[0x0a, 0xff]), "0aff");
+        assert_eq!((from_hex("0aFF"), array_from_hex("0aFF")), (None, Some([0x0a, 0xff])));
+        for text in ["0af", "0x0a", "0a f", "+aff", "0aff\n"] {
+            assert_eq!((from_hex(text), array_from_hex::<2>(text)), (None, None), "{text}");
         }
     }
 
