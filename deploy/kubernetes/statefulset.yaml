@@ -72,7 +72,7 @@ spec:
             - { name: client, containerPort: 6480 }
             - { name: peer, containerPort: 6481 }
             - { name: http, containerPort: 6482 }
-          # Not gRPC probes, which do not speak TLS. A start of 0.3.0 that rebuilds its state may take 30 minutes.
+          # Not gRPC probes, which do not speak TLS.
           startupProbe:
             httpGet: { scheme: HTTPS, port: http, path: /livez }
             periodSeconds: 5

@@ -30,6 +30,9 @@ const MACHINE_PATHS: &[&str] = &[
     concat!("/tmp/", "bash"),
 ];
 
+/// The minor version of the oldest release that the manual and the protos may name.
+const RELEASE_MINOR_MIN: u32 = 8;
+
 /// File name endings that hold text of ours.
 const TEXT_ENDINGS: &[&str] =
     &[".rs", ".md", ".toml", ".proto", ".py", ".mjs", ".js", ".html", ".sh", ".yaml", ".ci/run"];
@@ -46,6 +49,7 @@ pub(crate) fn check(root: &Path) -> anyhow::Result<Done> {
         // A file that is deleted but not yet committed is still listed.
         let Ok(text) = std::fs::read_to_string(root.join(path)) else { continue };
         wrong.extend(wrong_words(path, &text));
+        wrong.extend(old_releases(path, &text));
         wrong.extend(wrong_length(path, text.lines().count()));
     }
     if !wrong.is_empty() {
@@ -71,6 +75,23 @@ fn wrong_words(path: &str, text: &str) -> Vec<String> {
     for (number, line) in text.lines().enumerate() {
         let found = words().filter(|word| line.contains(**word));
         wrong.extend(found.map(|word| format!("{path}:{}: `{word}`", number + 1)));
+    }
+    wrong
+}
+
+/// The lines of the manual, a README or a proto that name a release which users no longer run.
+fn old_releases(path: &str, text: &str) -> Vec<String> {
+    let is_for_users =
+        path.starts_with("docs/") || path.starts_with("proto/") || path.ends_with("README.md");
+    if !is_for_users || path.starts_with("docs/internals/") || path == "docs/operate/upgrading.md" {
+        return Vec::new();
+    }
+    let old: Vec<_> = (1..RELEASE_MINOR_MIN).map(|minor| format!("0.{minor}.0")).collect();
+    let mut wrong = Vec::new();
+    for (number, line) in text.lines().enumerate() {
+        let numbers = line.split(|c: char| !c.is_ascii_digit() && c != '.');
+        let found = numbers.filter_map(|n| old.iter().find(|old| *old == n.trim_end_matches('.')));
+        wrong.extend(found.map(|old| format!("{path}:{}: names release {old}", number + 1)));
     }
     wrong
 }
@@ -113,6 +134,17 @@ mod tests {
         assert_eq!(wrong_words("a.rs", &text), [format!("a.rs:2: `{}`", concat!("todo", "!("))]);
         assert!(wrong_words("a.md", &text).is_empty(), "prose may speak of it");
         assert_eq!(wrong_words("a.md", concat!("see /ro", "ot/x")).len(), 1);
+    }
+
+    #[test]
+    fn only_the_upgrading_page_tells_users_of_old_releases() {
+        let text = "0.8.0 listens on 10.1.0.1 and uses raft-engine 0.4.2.\nIt needs 0.7.0.\n";
+        for path in ["docs/apps/api.md", "proto/a.proto", "chaos/README.md"] {
+            assert_eq!(old_releases(path, text), [format!("{path}:2: names release 0.7.0")]);
+        }
+        for path in ["docs/operate/upgrading.md", "docs/internals/formats.md", "CHANGELOG.md"] {
+            assert!(old_releases(path, text).is_empty(), "{path}");
+        }
     }
 
     #[test]

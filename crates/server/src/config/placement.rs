@@ -55,7 +55,7 @@ pub struct PlacementSettings {
     /// The requests per second that one node can serve as a leader. The scheduler uses it to compute the
     /// cluster's headroom. It does not limit requests.
     pub load_max: u64,
-    /// A shard is split when its records take more than this many bytes. From data format 7 on, a feature
+    /// A shard is split when its records take more than this many bytes. A feature
     /// map counts as a sixteenth of its bytes, here and in `merge_bytes_max`. 0 turns splitting by size off.
     pub split_bytes: u64,
     /// A shard is split when it has more than this many anchors. 0 turns splitting by count off.
@@ -75,7 +75,7 @@ pub struct PlacementSettings {
     /// switchover finishes sooner, but each shard pauses longer.
     pub switchovers_max: usize,
     /// Whether the scheduler merges small adjacent shards. If it is unset, it merges those that it has split
-    /// itself, but none that a user asked for, that were restored, or that are older than data format 7.
+    /// itself, but none that a user asked for, that were restored, or whose origin is unknown.
     pub merges: Option<bool>,
     /// Two shards are merged only if the records of each take fewer bytes than this. A value above half
     /// of `split_bytes` counts as that half.
