@@ -506,6 +506,24 @@ tests:
           - { value: 1, labels: '{alertname="AnchorholdQuorumLost"}' }
           - { value: 1, labels: '{alertname="AnchorholdNodeCutOff", instance="a"}' }
 
+  - name: an old machine runs from 2m to 6m, and another one is refused at once
+    interval: 1m
+    input_series:
+      - series: 'up{job="anchorhold", instance="a", node_zone="a"}'
+        values: 1x10
+      - series: 'anchorhold_node_duplicates{job="anchorhold", instance="a"}'
+        values: 0 0 1x4 0x3
+      - series: 'anchorhold_node_duplicates{job="anchorhold", instance="b"}'
+        values: 0 0 1 0x7
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { value: 1, labels: '{alertname="AnchorholdNodeDuplicated", instance="a"}' }
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: []
+
   - name: a purge fails
     interval: 1m
     input_series:

@@ -88,6 +88,18 @@ groups:
             its liveness probe.
           runbook: docs/operate/troubleshooting.md#a-node-exits-with-code-70
 
+      # An old machine that its peers refuse exits within seconds, before this fires.
+      - alert: AnchorholdNodeDuplicated
+        expr: anchorhold_node_duplicates > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} also runs on another machine, and writes to one do not reach the other."
+          remedy: >-
+            `anchorhold cluster status` names the other address. Find out which side has your latest writes,
+            and stop the other one. Keep its data directories until you are sure.
+          runbook: docs/operate/troubleshooting.md#a-cluster-runs-twice
+
       - alert: AnchorholdNodeCutOff
         expr: anchorhold_node_isolated > 0
         for: 1m

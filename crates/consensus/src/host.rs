@@ -5,8 +5,7 @@
 mod catalog;
 pub(crate) mod catalog_recovery;
 pub(crate) mod copy_check;
-pub(crate) mod run_history;
-pub(crate) mod run_log;
+pub(crate) mod duplicates;
 mod fencing;
 pub(crate) mod failover;
 pub(crate) mod finalize;
@@ -98,8 +97,6 @@ pub struct HostStart {
     /// Peer addresses known beside those in the catalog (`host:port`). Of this node's own entries, the
     /// first is the catalog's, and the others are where it was started before, in order.
     pub peers: Vec<(NodeId, String)>,
-    /// When the directory has run before.
-    pub runs: run_history::RunHistory,
     /// Timers and bounds.
     pub config: ConsensusConfig,
 }
@@ -492,7 +489,7 @@ impl Host {
         for node in catalog.nodes.values() {
             self.peers().fencing.set_region(node.node_id, &node.region);
         }
-        if self.is_before_move(&catalog) {
+        if copy_check::CopyCheck(self).is_before_move(&catalog) {
             return;
         }
         for node in catalog.nodes.values().filter(|node| !has_moved_out(&catalog, node)) {

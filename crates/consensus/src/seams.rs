@@ -84,10 +84,6 @@ pub trait Clock: Send + Sync + 'static {
     fn wall(&self) -> Timestamp;
     /// Time since some fixed moment of this process. Never goes back.
     fn monotonic(&self) -> Duration;
-    /// A number that changes when the machine reboots, if the system gives one.
-    fn boot_id(&self) -> Option<u64> {
-        None
-    }
 }
 
 /// Runs blocking work without blocking the async threads; inline in simulation.

@@ -27,6 +27,7 @@ use crate::format::wire::{
     VoteMessage, WireError,
 };
 use crate::host::Host;
+use crate::host::identity_check::{check_raft_peer, refuse_hello};
 use crate::host::{copy_check, failover, initial_snapshot, recovery, stale_copies};
 use crate::replica::{Replica, map_fetch, read_quorum};
 use crate::transport::call::serve;
@@ -79,7 +80,7 @@ impl PeerEndpoint {
     async fn check_hello(&self, hello: &PeerHello) -> Result<(NodeId, Permit), Status> {
         copy_check::check_sender(&self.host, hello).await?;
         let checked = self.host.peers().check_hello(hello);
-        let permit = checked.map_err(|reason| self.host.refuse_hello(hello, reason))?;
+        let permit = checked.map_err(|reason| refuse_hello(&self.host, hello, reason))?;
         Ok((NodeId(hello.node_id), permit))
     }
 }
@@ -113,16 +114,11 @@ fn response(question: &LinkMessage, result: Result<Bytes, String>) -> LinkMessag
     }
 }
 
-/// A padded probe gets its padding back, and any other this node's delays, the catalog's applied index and,
-/// from format 9 on, its acknowledged writes.
+/// A padded probe gets its padding back, and any other this node's delays and the catalog's applied index.
 fn answer_probe(host: &Host, probe: &LinkMessage) -> LinkMessage {
     let content = if probe.content.is_empty() {
         let applied = host.catalog_replica().status().applied_index.unwrap_or(0);
-        let state = (host.fitness().delays(), applied);
-        match host.runs().own_writes() {
-            Some(writes) => wire::encode(&(state, writes)),
-            None => wire::encode(&state),
-        }
+        wire::encode(&(host.fitness().delays(), applied))
     } else {
         probe.content.clone()
     };
@@ -155,7 +151,7 @@ async fn serve_link(
             }
         };
         let Some(Ok(frame)) = frame else { return };
-        if host.check_raft_peer(from).is_err() || !host.peers().is_at(from, &address) {
+        if check_raft_peer(&host, from).is_err() || !host.peers().is_at(from, &address) {
             return;
         }
         for message in frame.messages {
@@ -451,7 +447,7 @@ impl PeerService for PeerEndpoint {
             .ok_or_else(|| Status::invalid_argument("the link began without a handshake"))?;
         let caller = decode_hello(hello.content.clone())?;
         let (peer, permit) = self.check_hello(&caller).await?;
-        self.host.check_raft_peer(peer)?;
+        check_raft_peer(&self.host, peer)?;
         self.host.peers().redial(peer);
         let own = self.host.peers().hello(peer).encode_to_vec().into();
         let hello = answer_to(&hello, MessageKind::Hello, own);
@@ -473,7 +469,7 @@ impl PeerService for PeerEndpoint {
             .await
             .ok_or_else(|| Status::invalid_argument("the snapshot is empty"))??;
         let (peer, permit) = self.check_hello(&decode_hello(first.hello.clone())?).await?;
-        self.host.check_raft_peer(peer)?;
+        check_raft_peer(&self.host, peer)?;
         let group = GroupId { shard: first.shard_id, incarnation: first.incarnation };
         let replica = self
             .host

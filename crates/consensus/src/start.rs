@@ -8,7 +8,7 @@ use anchorhold_proto::peer_v1::peer_server::PeerServer;
 use anchorhold_storage::StateError;
 
 use crate::host::{CallHandler, Host, HostStart};
-use crate::host::{catalog_recovery, copy_check, merge};
+use crate::host::{catalog_recovery, copy_check, duplicates, merge};
 use crate::replica::listener::Listener;
 use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
@@ -71,7 +71,7 @@ impl Host {
         host.spawn_until_fenced(shard_report::keep);
         host.spawn_until_fenced(stale_copies::run);
         host.spawn_until_fenced(move |host| copy_check::keep_registered(host, found));
-        host.spawn_until_fenced(copy_check::look_back);
+        host.spawn_until_fenced(duplicates::run);
         Ok(host)
     }
 

@@ -66,7 +66,7 @@ pub(crate) const FENCED_OFF: &str = "a region failover has fenced the peer off f
 pub(crate) struct Peers {
     identity: Identity,
     own_address: String,
-    process_id: u64,
+    pub(crate) process_id: u64,
     dial: Arc<dyn Dial>,
     messages_max: usize,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,

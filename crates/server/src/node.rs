@@ -121,7 +121,7 @@ pub struct Node {
     /// The peer port, and what runs in the background.
     upkeep: Mutex<Vec<JoinHandle<()>>>,
     /// Unlocks the directory last.
-    data_dir: Arc<DataDir>,
+    _data_dir: Arc<DataDir>,
 }
 
 /// How long open calls may take to finish when the node stops.
@@ -174,7 +174,6 @@ impl Node {
         let calls = Calls::default();
         let start = HostStart {
             identity: identity.clone(),
-            runs: data_dir.runs(),
             node: registration,
             found: bootstrap::cluster_to_create(&config, &data_dir, &identity)?,
             peers,
@@ -271,7 +270,7 @@ impl Node {
             stop,
             ports: Mutex::new(ports),
             upkeep: Mutex::new(upkeep),
-            data_dir,
+            _data_dir: data_dir,
         })
     }
 
@@ -314,8 +313,6 @@ impl Node {
             // Ends as aborted.
             let _ = task.await;
         }
-        // If it fails, the last note is a few seconds old.
-        drop(copies::note_run(&self.core, &self.data_dir));
     }
 }
 
@@ -393,7 +390,6 @@ fn start_upkeep(core: &Arc<Core>, data_dir: &Arc<DataDir>, scrub: Scrub) -> Vec<
         tokio::spawn(crate::scheduler::catalog_leader::run(Arc::clone(core))),
         tokio::spawn(Arc::clone(&core.histories).run()),
         tokio::spawn(bootstrap::clear_request(core.host.catalog(), Arc::downgrade(data_dir))),
-        tokio::spawn(copies::record_run(Arc::clone(core), Arc::downgrade(data_dir))),
         tokio::spawn(copies::remember_peers(Arc::clone(core), history, Arc::downgrade(data_dir))),
         fencing::spawn_until_fenced(&core.host, Arc::clone(core).sweep_forever()),
         tokio::spawn(measure_grace(Arc::clone(core), data_dir)),

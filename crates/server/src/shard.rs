@@ -212,9 +212,6 @@ impl Core {
         if outcomes.contains(&Outcome::Rejected(Rejection::Merging)) {
             return Err(ShardError::Merging);
         }
-        let is_change =
-            |it: &&Outcome| matches!(it, Outcome::Written { .. } | Outcome::Deleted { .. });
-        self.host.runs().count_writes(outcomes.iter().filter(is_change).count());
         let state = replica.state();
         let mut served = self.served(replica, &state, None, Level::Linearizable);
         if !epoch.routes_to(state.descriptor.epoch) {

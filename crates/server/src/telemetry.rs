@@ -310,6 +310,8 @@ pub mod name {
     pub const CLUSTER_HEALTH: &str = "anchorhold_cluster_health";
     /// Gauge by node_id.
     pub const ISOLATED: &str = "anchorhold_node_isolated";
+    /// Gauge.
+    pub const DUPLICATES: &str = "anchorhold_node_duplicates";
     /// Gauge by node_id and peer_id.
     pub const PEER_UNREACHABLE: &str = "anchorhold_peer_unreachable";
     /// Gauge.
@@ -514,6 +516,7 @@ fn describe_lifecycle() {
         "0 healthy, 1 degraded, 2 unavailable; NaN or absent except on the catalog's leader"
     );
     gauge!(name::ISOLATED, "1 while this node reaches no quorum of any shard, and is not ready");
+    gauge!(name::DUPLICATES, "Other processes that run as this node, on copies of its directory");
     gauge!(name::PEER_UNREACHABLE, "1 while that node has not answered this one for 4 s");
     gauge!(name::SCHEDULER_PAUSED, "1 while the scheduler is paused, as this node knows");
     gauge!(name::ISSUERS_FAILING, "Trusted OIDC issuers whose keys this node cannot fetch");

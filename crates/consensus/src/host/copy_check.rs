@@ -1,10 +1,10 @@
 //! Decides which of two processes goes on when one node's directory runs in two places.
 //!
 //! The one whose address is in the catalog does, and only a quorum of the catalog says so: a peer that
-//! lags must not end the right one. If each has a quorum of its own, `run_history` decides.
-//! `docs/internals/replication.md` lists the checks.
+//! lags must not end the right one. `docs/internals/replication.md` lists the checks.
 //!
-//! Not here: asking at a peer's known address (`transport::address`), keeping the verdict (`server`).
+//! Not here: two processes that each have a quorum (`duplicates`), asking at a peer's known address
+//! (`transport::address`), remembering a refusal (`server`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,35 +12,28 @@ use std::time::Duration;
 
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::CatalogState;
-use anchorhold_proto::peer_v1::{MoveReport, PeerHello};
-use futures::future::join_all;
+use anchorhold_proto::peer_v1::PeerHello;
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 
-use crate::format::protocol::{FORMAT_8, FORMAT_9};
-use crate::host::identity_check::{ask_same_node, runs_at};
+use crate::host::duplicates::{DuplicateContacts, Duplicates};
 use crate::host::join::catalog_answers;
 use crate::host::registry::Registry;
-use crate::host::run_log::{RunLog, milliseconds};
 use crate::host::{Host, HostStart};
-use crate::seams::Seams;
 use crate::transport::Peers;
 use crate::transport::rejection::RUNS_AT;
 
-/// Between two looks at the former addresses, or at a registration that is not this node's.
+/// Between two looks at a registration that is not this node's.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for the catalog's current state before it registers. Its replica may be broken.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
-/// How long a node waits for its peers' numbers of writes. The caller waits 2 s for the verdict.
-const WRITES_TIMEOUT: Duration = Duration::from_millis(500);
 /// How many of the latest former addresses are looked at.
 const FORMER_MAX: usize = 3;
-/// No run is recorded before format 8. A caller that has moved then is the copy if this node has run for so long.
-const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 /// Where this node's directory has run.
 pub(super) struct AddressHistory {
     /// The addresses that it has left, the latest first.
-    former: Vec<String>,
+    pub(super) former: Vec<String>,
     /// The addresses that it may have given to the catalog. Any other one is a copy's.
     expected: Vec<String>,
     /// Whether `expected` is complete. It is not if the history was lost, until this node has registered.
@@ -49,7 +42,8 @@ pub(super) struct AddressHistory {
     pub(super) has_run: bool,
     /// Whether it has moved, and had seen its new address in the catalog before this start.
     has_settled: bool,
-    started: Duration,
+    /// Where copies of it run now.
+    pub(super) duplicates: Mutex<DuplicateContacts>,
 }
 
 impl AddressHistory {
@@ -73,34 +67,34 @@ impl AddressHistory {
         let registered = registered.filter(|it| !(has_settled && former.contains(it)));
         let expected = expected.chain(registered).chain([start.node.peer_address.clone()]);
         let is_complete = AtomicBool::new(!own.is_empty());
-        let started = registry.parts().seams.clock.monotonic();
         let has_run = 1 < own.len();
-        Self { former, expected: expected.collect(), is_complete, has_run, has_settled, started }
+        let (expected, duplicates) = (expected.collect(), Mutex::default());
+        Self { former, expected, is_complete, has_run, has_settled, duplicates }
     }
 }
 
-impl Host {
-    /// When this node's directory has run, and what its cluster has acknowledged meanwhile.
-    pub fn runs(&self) -> &RunLog {
-        self.registry().runs()
-    }
+/// What the checks for copies know of this node.
+pub struct CopyCheck<'a>(pub &'a Host);
 
+impl CopyCheck<'_> {
     /// Whether a crash has set the catalog back to before this node's move. The addresses in it would
     /// lead to the old machines, and the moved nodes would not find each other while those answer.
     pub fn is_before_move(&self, catalog: &CatalogState) -> bool {
-        let (history, own) = (&self.inner.history, catalog.nodes.get(&self.identity().node_id));
+        let (history, own) = (&self.0.inner.history, catalog.nodes.get(&self.0.identity().node_id));
         history.has_settled && own.is_none_or(|it| history.former.contains(&it.peer_address))
     }
 
     /// Where this node runs, if this process was found to be a copy of it.
     pub fn original(&self) -> tokio::sync::watch::Receiver<Option<String>> {
-        self.peers().belonging.original.subscribe()
+        self.0.peers().belonging.original.subscribe()
     }
 }
 
-/// Notes whose refusals count, before any peer is called.
+/// Notes whose refusals count, before any peer is called. A directory that its catalog knows at this
+/// address may have served here, so a node of a copied cluster must not end it.
 pub(super) fn note_service(start: &HostStart, peers: &Peers) {
-    if start.runs.has_writes_at(&start.node.peer_address) {
+    let registered = start.peers.iter().find(|(node, _)| *node == start.identity.node_id);
+    if registered.is_some_and(|(_, address)| *address == start.node.peer_address) {
         let others = start.peers.iter().filter(|(node, _)| *node != start.identity.node_id);
         *peers.belonging.served_with.lock() = Some(others.map(|(_, at)| at.clone()).collect());
     }
@@ -157,9 +151,9 @@ pub(super) async fn check_address(host: &Host, node: NodeId, address: &str) -> R
 /// Checks the address in a handshake, before anything else in it is believed.
 ///
 /// # Errors
-/// If its sender runs in two places, or is this node.
+/// If its sender is a peer that runs in two places.
 pub(crate) async fn check_sender(host: &Host, hello: &PeerHello) -> Result<(), Status> {
-    let (own, own_address) = (host.identity(), &host.registration().peer_address);
+    let own = host.identity();
     if hello.cluster_id != own.cluster_id.to_be_bytes()[..] || hello.target_node_id != own.node_id.0
     {
         return Ok(());
@@ -170,57 +164,18 @@ pub(crate) async fn check_sender(host: &Host, hello: &PeerHello) -> Result<(), S
         if host.peers().is_clone(hello).await {
             return Err(Box::pin(refusal(host, node, &hello.address)).await);
         }
-    } else if !hello.address.is_empty() && hello.address != *own_address {
-        // The sender has moved away from here, and a quorum has registered it: see `look_back`.
-        if judges_this_node(host, hello) {
-            return Ok(());
-        }
-        if Box::pin(stays(host, hello)).await && host.original().borrow().is_none() {
-            return Err(Box::pin(refusal(host, own.node_id, own_address)).await);
-        }
-        host.peers().belonging.note_copy(&hello.address);
+    } else if !hello.address.is_empty() {
+        // The sender has moved away from here. Its call is rejected later, for having this node's id.
+        Duplicates(host).note(&hello.address);
     }
     Ok(())
-}
-
-/// Whether this node calls the sender too, and leaves the verdict to it. Two verdicts could refuse both.
-/// The later move counts. Both sides compare the same two times, so exactly one of them decides.
-fn judges_this_node(host: &Host, hello: &PeerHello) -> bool {
-    let Some(theirs) = &hello.move_report else { return false };
-    let own = host.runs().history().move_from(&hello.address);
-    host.inner.history.former.contains(&hello.address)
-        && (theirs.copy_time_ms, &hello.address)
-            < (own.copy_time_ms, &host.registration().peer_address)
-}
-
-/// Whether this node goes on, and not the sender, which has moved away from here.
-async fn stays(host: &Host, hello: &PeerHello) -> bool {
-    let clock = &host.parts().seams.clock;
-    let called = clock.monotonic();
-    host.runs().ask_peers(WRITES_TIMEOUT).await;
-    let (runs, now) = (host.runs().history(), clock.monotonic());
-    let uptime = now.saturating_sub(host.inner.history.started);
-    let report = match hello.move_report {
-        Some(report) => {
-            let waited_ms = milliseconds(now.saturating_sub(called));
-            let [age_ms, write_age_ms] =
-                [report.age_ms, report.write_age_ms].map(|it| it.saturating_add(waited_ms));
-            Some(MoveReport { age_ms, write_age_ms, ..report })
-        }
-        // Before format 9 the sender gives only a time by its own clock.
-        None => (hello.move_time_ms != 0).then(|| MoveReport {
-            age_ms: runs.now().0.saturating_sub(hello.move_time_ms),
-            ..MoveReport::default()
-        }),
-    };
-    report.and_then(|it| runs.stays(&it, milliseconds(uptime))).unwrap_or(SETTLED_AFTER <= uptime)
 }
 
 /// Whether this node may give its address to the catalog: not if a later copy of it has registered.
 pub(super) async fn may_register(host: &Host) -> bool {
     let (history, clock) = (&host.inner.history, &host.parts().seams.clock);
     let give_up = clock.monotonic() + CATCH_UP_MAX;
-    while host.original().borrow().is_none() {
+    while CopyCheck(host).original().borrow().is_none() {
         let is_current = catalog_answers(host).await;
         let other = registered(host, host.identity().node_id).filter(|address| {
             history.is_complete.load(Ordering::Relaxed) && !history.expected.contains(address)
@@ -228,7 +183,7 @@ pub(super) async fn may_register(host: &Host) -> bool {
         match other {
             Some(address) if is_current => host.peers().belonging.note_copy(&address),
             None if is_current || give_up <= clock.monotonic() => {
-                return host.original().borrow().is_none();
+                return CopyCheck(host).original().borrow().is_none();
             }
             Some(_) | None => tokio::time::sleep(CHECK_INTERVAL / 10).await,
         }
@@ -258,35 +213,5 @@ async fn register(host: Host, mut found: Option<String>) {
             return;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// Tells an old machine at a former address where this node is now. If all nodes have moved, no peer would.
-pub(crate) async fn look_back(host: Host) {
-    let former = &host.inner.history.former;
-    while !former.is_empty() && host.original().borrow().is_none() {
-        let looks: Vec<_> = former.iter().map(|address| look_at(&host, address)).collect();
-        join_all(looks).await;
-        tokio::time::sleep(CHECK_INTERVAL).await;
-    }
-}
-
-async fn look_at(host: &Host, address: &str) {
-    let (identity, Seams { dial, offload, .. }) = (host.identity(), &host.parts().seams);
-    let own = &host.registration().peer_address;
-    // First without an address: a node of another cluster would take itself for misplaced.
-    let is_due = runs_at(identity, address, dial, offload).await
-        && catalog_answers(host).await
-        && registered(host, identity.node_id).as_ref() == Some(own);
-    if !is_due {
-        return;
-    }
-    host.runs().ask_peers(WRITES_TIMEOUT).await;
-    let report = host.runs().history().move_from(address);
-    let move_time_ms = if host.protocol().has_format(FORMAT_8) { report.move_time_ms } else { 0 };
-    let moved =
-        (own.as_str(), move_time_ms, host.protocol().has_format(FORMAT_9).then_some(report));
-    if let Some(refusal) = ask_same_node(identity, address, moved, dial, offload).await {
-        host.peers().belonging.heed(&refusal);
     }
 }

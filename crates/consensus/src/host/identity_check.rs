@@ -12,7 +12,7 @@ use std::time::Duration;
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::NodeState;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
-use anchorhold_proto::peer_v1::{CallRequest, MoveReport, PeerHello};
+use anchorhold_proto::peer_v1::{CallRequest, PeerHello};
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use prost::Message as _;
@@ -57,46 +57,6 @@ impl Host {
         Ok(())
     }
 
-    /// Refuses the Raft messages and snapshots of a node that has left the cluster. A node is marked
-    /// removed before it leaves the catalog's group, and may have to hand over its vote and lead first.
-    ///
-    /// # Errors
-    /// As [`Self::check_member`].
-    pub(crate) fn check_raft_peer(&self, node: NodeId) -> Result<(), Status> {
-        self.check_member(node).or_else(|refusal| {
-            let metrics = self.catalog_replica().raft().metrics();
-            let members = metrics.borrow_watched().membership_config.clone();
-            let is_member = members.membership().nodes().any(|(_, peer)| peer.node_id == node.0);
-            if is_member { Ok(()) } else { Err(refusal) }
-        })
-    }
-
-    /// The answer to a handshake that does not fit. Notes whom nodes of another cluster look for here.
-    pub(crate) fn refuse_hello(&self, hello: &PeerHello, reason: String) -> Status {
-        let own = self.identity();
-        if hello.cluster_id == own.cluster_id.to_be_bytes()[..] {
-            if hello.node_id == own.node_id.0 {
-                return refuse(reason, SAME_NODE);
-            }
-            let own_hello = self.peers().hello_with_failovers(NodeId(hello.node_id));
-            let details = own_hello.map(|hello| [FAILOVERS, &hello].concat()).unwrap_or_default();
-            return Status::with_details(Code::FailedPrecondition, reason, details.into());
-        }
-        if !hello.address.is_empty() {
-            let sought = (self.parts().seams.clock.monotonic(), hello.address.clone());
-            let before = self.peers().belonging.sought.lock().replace(sought);
-            let created = self.catalog().borrow().cluster.as_ref().map(|it| it.create_time);
-            let now = self.parts().seams.clock.wall();
-            if created.is_some_and(|created| now.0 < created.0 + NEW_CLUSTER_MS) {
-                self.peers().belonging.was_sought_when_new.store(true, Ordering::Release);
-            }
-            if let (None, Some(problem)) = (before, self.misplaced()) {
-                tracing::error!("{problem}");
-            }
-        }
-        Status::failed_precondition(reason)
-    }
-
     /// Why this may be a second cluster in the place of a member of the first, and how to return to that one.
     /// A cluster that was new when the other one called is suspected until this node restarts: the calls end
     /// when the other one removes the member. An older one only if it has one node, and while the calls go on.
@@ -119,6 +79,48 @@ impl Host {
     }
 }
 
+/// Refuses the Raft messages and snapshots of a node that has left the cluster. A node is marked
+/// removed before it leaves the catalog's group, and may have to hand over its vote and lead first.
+///
+/// # Errors
+/// As [`Host::check_member`].
+pub(crate) fn check_raft_peer(host: &Host, node: NodeId) -> Result<(), Status> {
+    host.check_member(node).or_else(|refusal| {
+        let metrics = host.catalog_replica().raft().metrics();
+        let members = metrics.borrow_watched().membership_config.clone();
+        let is_member = members.membership().nodes().any(|(_, peer)| peer.node_id == node.0);
+        if is_member { Ok(()) } else { Err(refusal) }
+    })
+}
+
+/// The answer to a handshake that does not fit. Notes whom nodes of another cluster look for here.
+pub(crate) fn refuse_hello(host: &Host, hello: &PeerHello, reason: String) -> Status {
+    let own = host.identity();
+    if hello.cluster_id == own.cluster_id.to_be_bytes()[..] {
+        if hello.node_id == own.node_id.0 {
+            // A former address may still lead to this process, as a name and its IP address do.
+            let is_own_call = hello.process_id != 0 && hello.process_id == host.peers().process_id;
+            return refuse(reason, if is_own_call { &[] } else { SAME_NODE });
+        }
+        let own_hello = host.peers().hello_with_failovers(NodeId(hello.node_id));
+        let details = own_hello.map(|hello| [FAILOVERS, &hello].concat()).unwrap_or_default();
+        return Status::with_details(Code::FailedPrecondition, reason, details.into());
+    }
+    if !hello.address.is_empty() {
+        let sought = (host.parts().seams.clock.monotonic(), hello.address.clone());
+        let before = host.peers().belonging.sought.lock().replace(sought);
+        let created = host.catalog().borrow().cluster.as_ref().map(|it| it.create_time);
+        let now = host.parts().seams.clock.wall();
+        if created.is_some_and(|created| now.0 < created.0 + NEW_CLUSTER_MS) {
+            host.peers().belonging.was_sought_when_new.store(true, Ordering::Release);
+        }
+        if let (None, Some(problem)) = (before, host.misplaced()) {
+            tracing::error!("{problem}");
+        }
+    }
+    Status::failed_precondition(reason)
+}
+
 /// Whether another process that is the same node answers at an address (`host:port`): one of the two runs on
 /// a copy of the other's directory.
 pub async fn runs_at(
@@ -127,28 +129,31 @@ pub async fn runs_at(
     dial: &Arc<dyn Dial>,
     offload: &Arc<dyn Offload>,
 ) -> bool {
-    let refusal = ask_same_node(identity, address, ("", 0, None), dial, offload).await;
-    refusal.is_some_and(|refusal| refusal.details() == SAME_NODE)
-}
-
-/// Calls this same node at an address, announcing `own_address` unless that is empty. Returns the refusal.
-pub(super) async fn ask_same_node(
-    identity: &Identity,
-    address: &str,
-    (own_address, move_time_ms, move_report): (&str, u64, Option<MoveReport>),
-    dial: &Arc<dyn Dial>,
-    offload: &Arc<dyn Offload>,
-) -> Option<Status> {
-    let channel = dial.probe_channel(identity.node_id, address).ok()?;
     let fencing =
         Fencing::new(identity.node_id, String::new(), StoredFailovers::none(), offload.clone());
     let stamp = Stamp::new(StoredFormat::oldest(), offload.clone());
-    let peers =
-        Peers::new(identity.clone(), own_address.to_owned(), dial.clone(), 1, fencing, stamp, 0);
+    let peers = Peers::new(identity.clone(), String::new(), dial.clone(), 1, fencing, stamp, 0);
+    answers_as_same_node(&peers.hello(identity.node_id), address, &**dial).await
+}
+
+/// Whether another process at an address rejects a handshake because it is the sender's node too.
+pub(super) async fn answers_as_same_node(
+    hello: &PeerHello,
+    address: &str,
+    dial: &dyn Dial,
+) -> bool {
+    send_hello(hello, address, dial).await.is_some_and(|refusal| refusal.details() == SAME_NODE)
+}
+
+/// Makes a call with this handshake, and returns its rejection.
+pub(super) async fn send_hello(
+    hello: &PeerHello,
+    address: &str,
+    dial: &dyn Dial,
+) -> Option<Status> {
+    let channel = dial.probe_channel(NodeId(hello.target_node_id), address).ok()?;
     let request = CallRequest {
-        hello: PeerHello { move_time_ms, move_report, ..peers.hello(identity.node_id) }
-            .encode_to_vec()
-            .into(),
+        hello: hello.encode_to_vec().into(),
         kind: CallKind::Vitals.number(),
         content: Bytes::new(),
     };

@@ -98,60 +98,59 @@ impl Host {
         let GroupId { shard, incarnation } = replica.group();
         let (to, vote) = (replica_id.0, (&vote).into());
         let seed = Seed { shard, incarnation, to, node, vote, version, index_min };
-        if let Some(source) = self.nearer_source(replica, node) {
-            match self.ask_to_send(source, &seed).await {
+        if let Some(source) = nearer_source(self, replica, node) {
+            match ask_to_send(self, source, &seed).await {
                 Ok(()) => return Ok(()),
                 Err(reason) => {
                     tracing::info!(shard, source = source.0, reason, "sending the snapshot itself");
                 }
             }
         }
-        self.send_seed(replica, &seed).await
+        send_seed(self, replica, &seed).await
     }
+}
 
-    /// A member that is nearer to a node than this one, if there is one that has what the leader has.
-    fn nearer_source(&self, replica: &Replica, node: NodeId) -> Option<NodeId> {
-        let catalog = self.catalog().borrow().clone();
-        let own = distance(&catalog, self.identity().node_id, node);
-        let metrics = replica.raft().metrics();
-        let members = metrics.borrow_watched().membership_config.membership().clone();
-        let others = members.nodes().filter(|(id, _)| **id != replica.replica_id().0);
-        let able = others.filter(|(id, other)| {
-            self.fitness().other(NodeId(other.node_id)).is_some_and(|other| other.is_fit)
-                && is_close(replica, **id)
-        });
-        let near = able
-            .map(|(_, other)| NodeId(other.node_id))
-            .map(|id| (distance(&catalog, id, node), id));
-        near.min().filter(|(distance, _)| *distance < own).map(|(_, id)| id)
-    }
+/// A member that is nearer to a node than this one, if there is one that has what the leader has.
+fn nearer_source(host: &Host, replica: &Replica, node: NodeId) -> Option<NodeId> {
+    let catalog = host.catalog().borrow().clone();
+    let own = distance(&catalog, host.identity().node_id, node);
+    let metrics = replica.raft().metrics();
+    let members = metrics.borrow_watched().membership_config.membership().clone();
+    let others = members.nodes().filter(|(id, _)| **id != replica.replica_id().0);
+    let able = others.filter(|(id, other)| {
+        host.fitness().other(NodeId(other.node_id)).is_some_and(|other| other.is_fit)
+            && is_close(replica, **id)
+    });
+    let near =
+        able.map(|(_, other)| NodeId(other.node_id)).map(|id| (distance(&catalog, id, node), id));
+    near.min().filter(|(distance, _)| *distance < own).map(|(_, id)| id)
+}
 
-    async fn ask_to_send(&self, source: NodeId, seed: &Seed) -> Result<(), String> {
-        let answer = self.peers().ask(source, seed, SNAPSHOT_TIMEOUT).await;
-        answer.map_err(|error| error.to_string())?
-    }
+async fn ask_to_send(host: &Host, source: NodeId, seed: &Seed) -> Result<(), String> {
+    let answer = host.peers().ask(source, seed, SNAPSHOT_TIMEOUT).await;
+    answer.map_err(|error| error.to_string())?
+}
 
-    async fn send_seed(&self, replica: &Arc<Replica>, seed: &Seed) -> Result<(), String> {
-        if self.births().is_parent(replica.shard_id()) {
-            return Err("children of its split have no snapshot files yet".to_owned());
-        }
-        // On a disk that is well the room is not even looked at.
-        let is_short = || {
-            self.fitness().report().disk != DiskState::Normal
-                && self.fitness().spare_bytes() <= replica.row_bytes()
-        };
-        let file = current_snapshot(replica, seed, &*self.parts().seams.clock, is_short).await?;
-        let term = file.header.position.map_or(0, |at| at.term).max(replica.status().term);
-        if seed.vote.term() < term {
-            // That leader may lack what was committed since, and openraft takes it for impossible that it has
-            // entries of a later term.
-            return Err(format!("it knows of term {term}, and there is another leader"));
-        }
-        let parts = self.parts();
-        let network = Network::of(parts, replica.group(), Arc::default());
-        let client = network.client(seed.to, &PeerNode { node_id: seed.node.0 }, false);
-        client.send_snapshot(seed.vote.into(), file).await.map(drop)
+async fn send_seed(host: &Host, replica: &Arc<Replica>, seed: &Seed) -> Result<(), String> {
+    if host.births().is_parent(replica.shard_id()) {
+        return Err("children of its split have no snapshot files yet".to_owned());
     }
+    // On a disk that is well the room is not even looked at.
+    let is_short = || {
+        host.fitness().report().disk != DiskState::Normal
+            && host.fitness().spare_bytes() <= replica.row_bytes()
+    };
+    let file = current_snapshot(replica, seed, &*host.parts().seams.clock, is_short).await?;
+    let term = file.header.position.map_or(0, |at| at.term).max(replica.status().term);
+    if seed.vote.term() < term {
+        // That leader may lack what was committed since, and openraft takes it for impossible that it has
+        // entries of a later term.
+        return Err(format!("it knows of term {term}, and there is another leader"));
+    }
+    let parts = host.parts();
+    let network = Network::of(parts, replica.group(), Arc::default());
+    let client = network.client(seed.to, &PeerNode { node_id: seed.node.0 }, false);
+    client.send_snapshot(seed.vote.into(), file).await.map(drop)
 }
 
 /// Sends a replica's snapshot to another node, as the shard's leader asks.
@@ -159,7 +158,7 @@ pub(crate) async fn answer_send(host: &Host, seed: Seed) -> Result<(), String> {
     let group = GroupId { shard: seed.shard, incarnation: seed.incarnation };
     let replica = host.replica_of_group(group).ok_or("no replica of this group lives here")?;
     replica.may_follow()?;
-    host.send_seed(&replica, &seed).await
+    send_seed(host, &replica, &seed).await
 }
 
 /// How many bytes of a snapshot a broken transfer has left here.

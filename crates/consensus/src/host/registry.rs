@@ -19,7 +19,6 @@ use crate::config::Identity;
 use crate::format::keys::CATALOG_GROUP;
 use crate::health::Fitness;
 use crate::host::HostStart;
-use crate::host::run_log::RunLog;
 use crate::replica::{NodeParts, Replica};
 use crate::state_machine::pending_splits::Births;
 use crate::transport::Peers;
@@ -27,21 +26,16 @@ use crate::transport::Peers;
 /// The identity, shared parts and open replicas of a node. Only the host changes it.
 pub(crate) struct Registry {
     pub(super) identity: Identity,
-    runs: Arc<RunLog>,
     pub(super) parts: NodeParts,
     pub(super) replicas: RwLock<BTreeMap<ShardId, Arc<Replica>>>,
     pub(super) catalog: ArcSwap<Replica>,
 }
 
 impl Registry {
-    /// Begins a run of the directory, with no replica but the catalog's.
+    /// Begins with no replica but the catalog's.
     pub(super) fn new(start: &HostStart, parts: NodeParts, catalog: Arc<Replica>) -> Self {
-        let (clock, peers) = (Arc::clone(&parts.seams.clock), Arc::clone(&parts.peers));
-        let (address, seed) = (&start.node.peer_address, parts.seams.seed);
-        let runs = RunLog::begin(start.runs.clone(), address, clock, peers, seed);
         Self {
             identity: start.identity.clone(),
-            runs: Arc::new(runs),
             parts,
             replicas: RwLock::default(),
             catalog: ArcSwap::new(catalog),
@@ -82,10 +76,6 @@ impl Registry {
 
     pub(crate) fn fitness(&self) -> &Fitness {
         &self.parts.fitness
-    }
-
-    pub(crate) fn runs(&self) -> &Arc<RunLog> {
-        &self.runs
     }
 
     pub(crate) fn births(&self) -> &Births {

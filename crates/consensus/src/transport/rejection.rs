@@ -26,13 +26,13 @@ pub(crate) struct Belonging {
     pub(crate) was_sought_when_new: AtomicBool,
     /// Where this node runs, if this process is a copy of it.
     pub(crate) original: watch::Sender<Option<String>>,
-    /// The addresses of its peers, if this directory's cluster had acknowledged writes here before this start.
+    /// The addresses of its peers, if its catalog had this directory's present address before this start.
     pub(crate) served_with: Mutex<Option<Vec<String>>>,
 }
 
 impl Belonging {
     /// Takes in why the node at an address has refused a call. One at another address than this
-    /// directory's peers may belong to a copy of the whole cluster, so it cannot outweigh acknowledged writes.
+    /// directory's peers may belong to a copy of the whole cluster, so it cannot end this process.
     pub(crate) fn heed_peer(&self, address: &str, refusal: &Status) {
         let is_stranger =
             self.served_with.lock().as_ref().is_some_and(|all| !all.iter().any(|it| it == address));
@@ -42,7 +42,7 @@ impl Belonging {
     }
 
     /// Takes in why a call was refused.
-    pub(crate) fn heed(&self, refusal: &Status) {
+    fn heed(&self, refusal: &Status) {
         if refusal.details() == HAS_LEFT {
             self.note_leave();
         } else if let Some(address) = refusal.details().strip_prefix(RUNS_AT) {

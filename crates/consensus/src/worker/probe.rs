@@ -88,7 +88,6 @@ pub(crate) async fn keep(registry: Arc<Registry>) {
         let peers = registry.peers().all();
         if tick.is_round {
             round_at = now + ROUND;
-            registry.runs().tick();
             targets.retain(|node, _| peers.contains_key(node));
             judge_link(&registry, &mut targets, mean_lag);
             let usual = judge_starvation(&mut targets, now, timer_lag);
@@ -198,7 +197,6 @@ impl Target {
         let is_due = is_watched && !is_heard || tick.is_round && is_probed;
         if is_due && self.probe.is_none() {
             let (peer, clock) = (Arc::clone(peer), Arc::clone(&registry.parts().seams.clock));
-            let runs = Arc::clone(registry.runs());
             self.probe = Some(tokio::spawn(async move {
                 let sent = clock.monotonic();
                 let response = peer.probe(PROBE_TIMEOUT).await?;
@@ -206,10 +204,6 @@ impl Target {
                 let (delays, rest) = postcard::take_from_bytes(&response).ok()?;
                 if let Ok(applied) = postcard::from_bytes(rest) {
                     peer.liveness().catalog_index.set(applied);
-                }
-                // A response that has waited out a pause tells of the run before it.
-                if round_trip < PAUSE_MIN {
-                    runs.note_response(node, &response);
                 }
                 Some((round_trip, delays))
             }));

@@ -291,7 +291,6 @@ impl TestNode {
         config: &ConsensusConfig,
     ) {
         let start = HostStart {
-            runs: anchorhold_consensus::RunHistory::default(),
             identity: self.identity.clone(),
             node: registration(&self.region, &self.zone, &self.address),
             found,
@@ -628,7 +627,6 @@ impl TestCluster {
 pub(crate) async fn start_alone() -> (Host, Arc<Stall>) {
     let disk = Disk::new();
     let start = HostStart {
-        runs: anchorhold_consensus::RunHistory::default(),
         identity: founder(fresh_cluster_id(), 1),
         node: registration(HOME, "zone-0", "nowhere"),
         found: Some("test".to_owned()),

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anchorhold_consensus::{
-    BrokenReplica, FORMAT_7, FullDisk, MapRepair, MapRetention, Replica, Role,
+    BrokenReplica, Duplicates, FORMAT_7, FORMAT_10, FullDisk, MapRepair, MapRetention, Replica,
+    Role,
 };
 use anchorhold_model::ShardId;
 use anchorhold_model::ShardState;
@@ -114,8 +115,12 @@ impl Core {
 
 /// What only this node can know. The survey adds the node to each subject and message.
 fn findings(core: &Core) -> Vec<Finding> {
+    // The previous release, which may pass a finding on, does not know this code.
+    let has_code = core.host.protocol().has_format(FORMAT_10);
+    let duplicated = if has_code { Code::NodeDuplicated } else { Code::Other };
     let problems = [
         (Code::WrongCluster, core.host.misplaced()),
+        (duplicated, Duplicates(&core.host).problem()),
         (Code::DiskLacksInodes, core.disk.lacks_inodes().then(|| LACKS_INODES.to_owned())),
         (Code::PurgeFailing, core.purge_problem.lock().clone()),
         (Code::NodesMissing, core.join_problem()),

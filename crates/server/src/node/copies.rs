@@ -1,14 +1,14 @@
 //! Keeps a copy of a node's data directory from running, and remembers that it was refused.
 //!
 //! The file `peers` has the catalog's addresses, and after them each address at which this directory
-//! was started, in order. An address that the catalog has confirmed stands there once. The file `runs` says when.
+//! was started, in order. An address that the catalog has confirmed stands there once.
 //!
 //! Not here: which of two running processes is the copy (`consensus::host::copy_check`).
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anchorhold_consensus::{Exit, FORMAT_8, Host, RunHistory, runs_at};
+use anchorhold_consensus::{CopyCheck, Exit, Host, runs_at};
 use anchorhold_model::NodeId;
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -52,35 +52,15 @@ pub(super) async fn refuse_copy(
 
 /// Refuses a node that has heard by now that it is a copy.
 pub(super) fn check(host: &Host, data_dir: &DataDir) -> Result<(), NodeError> {
-    let original = host.original().borrow().clone();
+    let original = CopyCheck(host).original().borrow().clone();
     original.map_or(Ok(()), |address| Err(mark(data_dir, host.identity().node_id, address)))
 }
 
 /// Ends the process when it hears that it is a copy.
 pub(super) async fn exit_if_copy(host: Host, data_dir: Weak<DataDir>, exit: Arc<dyn Exit>) {
-    drop(host.original().wait_for(Option::is_some).await);
+    drop(CopyCheck(&host).original().wait_for(Option::is_some).await);
     if let Some(Err(error)) = data_dir.upgrade().map(|data_dir| check(&host, &data_dir)) {
         exit.exit(&error.to_string());
-    }
-}
-
-/// Stores that this process has run until now.
-pub(super) fn note_run(core: &Core, data_dir: &DataDir) -> Result<(), DataDirError> {
-    if !core.host.protocol().has_format(FORMAT_8) {
-        return Ok(());
-    }
-    let runs = core.host.runs().history_to_store();
-    core.offload.blocking(|| data_dir.set_runs(&runs))
-}
-
-/// Does so at an interval and as its writes grow, because a crash leaves no note.
-pub(super) async fn record_run(core: Arc<Core>, data_dir: Weak<DataDir>) {
-    let mut is_failing = false;
-    while let Some(noted) = data_dir.upgrade().map(|data_dir| note_run(&core, &data_dir)) {
-        if let (false, Err(error)) = (std::mem::replace(&mut is_failing, noted.is_err()), noted) {
-            tracing::warn!(%error, "cannot note that this node runs; will retry");
-        }
-        drop(tokio::time::timeout(RunHistory::NOTE_INTERVAL, core.host.runs().note_due()).await);
     }
 }
 
@@ -124,7 +104,7 @@ pub(super) async fn remember_peers(
         let is_confirmed = core.is_catalog_confirmed();
         let peers: Vec<(NodeId, String)> = {
             let state = catalog.borrow_and_update();
-            let is_outdated = core.host.is_before_move(&state);
+            let is_outdated = CopyCheck(&core.host).is_before_move(&state);
             state
                 .nodes
                 .values()

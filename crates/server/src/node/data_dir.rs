@@ -12,7 +12,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use anchorhold_consensus::{FormatStore, Identity, RunHistory, StoredFormat};
+use anchorhold_consensus::{FormatStore, Identity, StoredFormat};
 use anchorhold_model::NodeId;
 use anchorhold_model::catalog::Failover;
 use anchorhold_storage::fs::RealLock;
@@ -118,15 +118,6 @@ impl DataDir {
 
     pub(super) fn set_original(&self, address: &str) -> Result<(), DataDirError> {
         self.write(COPY_FILE, &address)
-    }
-
-    /// If they cannot be read, the history begins with this start.
-    pub(super) fn runs(&self) -> RunHistory {
-        self.read(RUNS_FILE).ok().flatten().unwrap_or_default()
-    }
-
-    pub(super) fn set_runs(&self, runs: &RunHistory) -> Result<(), DataDirError> {
-        self.write(RUNS_FILE, runs)
     }
 
     /// The region failovers that this node knows of; none if there is no such file.
@@ -314,7 +305,6 @@ const INSTANCE_FILE: &str = "instance";
 const FAILOVERS_FILE: &str = "failovers";
 const PEERS_FILE: &str = "peers";
 pub(super) const COPY_FILE: &str = "refused-copy";
-const RUNS_FILE: &str = "runs";
 const CLOCK_FILE: &str = "clock-readings";
 const ALIASES_FILE: &str = "repaired-aliases";
 const ISSUER_KEYS_FILE: &str = "issuer-keys";

@@ -313,11 +313,6 @@ impl<C: Clock> Clock for ChaosClock<C> {
         let now = self.inner.monotonic();
         now + self.wrong.lock().drifted(now)
     }
-
-    /// A start with another offset stands for a reboot.
-    fn boot_id(&self) -> Option<u64> {
-        Some(self.inner.boot_id()?.wrapping_add_signed(self.wrong.lock().offset_ms))
-    }
 }
 
 /// Stores on a disk that fails on command.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anchorhold_consensus::MapRepair;
-use anchorhold_consensus::{ElectionCause, NodeLiveness, Trouble};
+use anchorhold_consensus::{Duplicates, ElectionCause, NodeLiveness, Trouble};
 use anchorhold_model::{NodeId, ShardDescriptor};
 use axum::Router;
 use axum::extract::State;
@@ -61,6 +61,7 @@ async fn render(State(phase): State<watch::Receiver<Phase>>) -> Response {
     core.measure();
     gauge!(name::CONFIG_RELOAD_FAILING)
         .set(u8::from(core.is_reload_failing.load(Ordering::Relaxed)));
+    gauge!(name::DUPLICATES).set(Duplicates(&core.host).addresses().len() as f64);
     gauge!(name::MAPS_DAMAGED).set(MapRepair(&core.host).damaged().len() as f64);
     gauge!(name::PURGE_FAILING).set(u8::from(core.purge_problem.lock().is_some()));
     gauge!(name::SCHEDULER_PAUSED).set(u8::from(core.catalog().scheduler.is_paused));

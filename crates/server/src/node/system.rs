@@ -134,11 +134,6 @@ impl Clock for SystemClock {
     fn monotonic(&self) -> Duration {
         since_boot().saturating_sub(self.started)
     }
-
-    fn boot_id(&self) -> Option<u64> {
-        let uuid = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        u64::from_str_radix(uuid.trim_end().rsplit('-').next()?, 16).ok()
-    }
 }
 
 /// Blocking work on tokio's threads.

@@ -28,10 +28,7 @@ pub(crate) async fn propose(
 ) -> Result<CatalogOutcome, Failure> {
     match call.core.host.propose_catalog(command, call.deadline.remaining()).await {
         Ok(CatalogOutcome::Rejected(rejection)) => Err(refused(&rejection)),
-        Ok(outcome) => {
-            call.core.host.runs().count_writes(1);
-            Ok(outcome)
-        }
+        Ok(outcome) => Ok(outcome),
         Err(error) => Err(QuorumLoss::of_catalog(&call.core.host)
             .explain(match error {
                 ProposeError::NotLeader { .. } | ProposeError::StaleEpoch { .. } => Failure::new(
