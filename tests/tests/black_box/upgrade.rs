@@ -238,22 +238,11 @@ async fn check_conversion(cluster: &ProcessCluster, directory: &Path) {
     assert!(files(&directory.join("maps-converted")) == recorded, "converted feature maps");
 }
 
-/// The node that had moved adds this start to its recorded runs. No node counts writes before it is finalized.
-async fn check_runs(cluster: &ProcessCluster, directory: &Path) {
-    let nodes = cluster.state().unwrap().nodes;
-    let own = nodes.iter().find(|node| node.name == "f1").unwrap().peer_address.to_string();
-    until("the runs are noted", || async {
-        let runs = fs::read_to_string(directory.join("f1/runs")).unwrap();
-        // A checksum follows the first line.
-        let runs: Vec<Value> = serde_json::from_str(runs.lines().next().unwrap()).unwrap();
-        let mut addresses = Vec::from_iter(runs.iter().map(|run| run["address"].as_str().unwrap()));
-        addresses.dedup();
-        if addresses == ["f0.invalid:6481", "f1.invalid:6481", &own] { Ok(()) } else { Err(runs) }
-    })
-    .await;
-    for node in nodes {
-        let runs = fs::read_to_string(node.data_dir.join("runs")).unwrap();
-        assert!(!runs.contains("writes"), "{runs}");
+/// The former address of the node that had moved leads to that node itself, which is no duplicate.
+fn check_no_duplicate(cluster: &ProcessCluster) {
+    for node in cluster.state().unwrap().nodes {
+        let log = fs::read_to_string(node.log_file).unwrap();
+        assert!(!log.contains("also runs at"), "{log}");
     }
 }
 
@@ -295,9 +284,7 @@ async fn check_data(directory: &Path) {
     for node in &nodes {
         assert_eq!(directory.join(&node.name).join("maps").exists(), 7 <= recorded);
     }
-    if 8 <= recorded {
-        check_runs(&cluster, directory).await;
-    }
+    check_no_duplicate(&cluster);
     run(&["cluster", "finalize"]).unwrap();
     check_conversion(&cluster, directory).await;
     for node in &nodes {
