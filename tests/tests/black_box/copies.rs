@@ -5,8 +5,8 @@ mod two_clusters;
 use std::cell::RefCell;
 use std::fs;
 use std::net::TcpListener;
+use std::path::PathBuf;
 use std::process::Child;
-use std::time::Duration;
 
 use anchorhold_cluster::{LaunchConfig, NodeExtras, NodeState, ProcessCluster, Topology};
 use anchorhold_tests::binary;
@@ -35,11 +35,15 @@ impl Drop for Machine {
 
 impl Site {
     async fn start(nodes: usize) -> Self {
+        Self::start_with(binary::anchorhold().unwrap(), nodes).await
+    }
+
+    async fn start_with(binary: PathBuf, nodes: usize) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut topology = Topology::three_zones(1);
         topology.regions[0].zones.truncate(nodes);
         let mut cluster = ProcessCluster::prepare(LaunchConfig {
-            binary: binary::anchorhold().unwrap(),
+            binary,
             topology,
             data_dir: directory.path().to_owned(),
             node_arguments: vec!["--set=disk.ballast_bytes=0".to_owned()],
@@ -132,8 +136,29 @@ async fn exits(machine: &Machine, copy: &NodeState, original: &NodeState) -> i32
     code
 }
 
+/// Waits until the metric of a node counts so many duplicates.
+async fn counts_duplicates(node: &NodeState, count: u64) {
+    until("the metric counts the duplicates", || async {
+        let metrics = node.http_port().metrics().await.map_err(|error| error.to_string())?;
+        let counted = metrics.sum("anchorhold_node_duplicates");
+        if counted == Some(count) { Ok(()) } else { Err(format!("{}: {counted:?}", node.name)) }
+    })
+    .await;
+}
+
+/// Waits until a node has logged an error that names its duplicate.
+async fn logs_duplicate(node: &NodeState, other: &NodeState) {
+    let message = format!("also runs at {}", other.peer_address);
+    until("the error is logged", || async {
+        let log = fs::read_to_string(&node.log_file).unwrap();
+        let has_it = log.lines().any(|line| line.contains("ERROR") && line.contains(&message));
+        if has_it { Ok(()) } else { Err(log) }
+    })
+    .await;
+}
+
 #[tokio::test]
-async fn a_copy_stays_refused_until_that_is_lifted_and_then_the_old_machine_is() {
+async fn a_copy_stays_refused_until_that_is_lifted_and_then_reports_its_original() {
     let _permit = reserve_nodes(2).await;
     let mut site = Site::start(1).await;
     let (original, copy) = (site.nodes[0].clone(), site.move_away(0));
@@ -143,10 +168,9 @@ async fn a_copy_stays_refused_until_that_is_lifted_and_then_the_old_machine_is()
     assert_eq!(site.refused(&copy, &original).await, USAGE);
 
     fs::remove_file(copy.data_dir.join("refused-copy")).unwrap();
-    let running = site.serve(&copy).await;
-    site.refused(&original, &copy).await;
-    drop(running);
-    assert_eq!(site.refused(&original, &copy).await, USAGE);
+    let _running = [site.serve(&copy).await, site.serve(&original).await];
+    logs_duplicate(&copy, &original).await;
+    logs_duplicate(&original, &copy).await;
 }
 
 #[tokio::test]
@@ -219,6 +243,12 @@ async fn all_nodes_move_while_the_old_addresses_are_taken_or_silent() {
     site.give(&moved[2], format!("--peer-advertised={name}"));
     let _third = site.run(&moved[2]);
     site.registered(&moved[2], &name).await;
+    // No other process answers as the same node at a former address.
+    for node in &moved {
+        node.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+        let log = fs::read_to_string(&node.log_file).unwrap();
+        assert!(!log.contains("also runs at"), "{log}");
+    }
 }
 
 #[tokio::test]
@@ -238,49 +268,22 @@ async fn all_nodes_move_before_their_catalogs_are_replayed() {
 }
 
 #[tokio::test]
-#[ignore = "slow: waits for a frozen node"]
-async fn a_copy_that_could_not_reach_its_original_exits_once_it_can() {
-    let _permit = reserve_nodes(2).await;
-    let mut site = Site::start(1).await;
-    let original = site.nodes[0].clone();
-    let process = site.cluster.process(&original.name).unwrap().unwrap();
-    process.pause().unwrap();
-    until("it is frozen", || async { process.is_paused().then_some(()).ok_or("it runs") }).await;
-    let copy = original.copy_as("copy").unwrap();
-    let running = site.serve(&copy).await;
-    process.resume().unwrap();
-    assert_eq!(exits(&running, &copy, &original).await, STOPPED_ITSELF);
-    original.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
-}
-
-#[tokio::test]
 #[ignore = "slow: restarts a node four times"]
 async fn a_node_that_has_moved_often_finds_the_last_three_of_its_old_machines() {
-    let _permit = reserve_nodes(2).await;
+    let _permit = reserve_nodes(4).await;
     let mut site = Site::start(1).await;
     let mut machines = vec![site.move_away(0)];
     for number in 0..3 {
         drop(site.serve(&machines[number]).await);
         machines.push(machines[number].copy_as(&format!("m{number}")).unwrap());
     }
-    let _running = site.serve(&machines[3]).await;
+    let mut running = vec![site.serve(&machines[3]).await];
     for old in &machines[..3] {
-        site.refused(old, &machines[3]).await;
+        running.push(site.serve(old).await);
+        logs_duplicate(old, &machines[3]).await;
+        logs_duplicate(&machines[3], old).await;
     }
-}
-
-#[tokio::test]
-#[ignore = "long: the old machine runs for a minute"]
-async fn an_old_machine_that_runs_first_does_not_end_the_moved_node() {
-    let _permit = reserve_nodes(2).await;
-    let mut site = Site::start(1).await;
-    let (old, moved) = (site.nodes[0].clone(), site.move_away(0));
-    drop(site.serve(&moved).await);
-    let outdated = site.serve(&old).await;
-    tokio::time::sleep(Duration::from_secs(61)).await;
-    let _running = site.run(&moved);
-    exits(&outdated, &old, &moved).await;
-    moved.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
+    counts_duplicates(&machines[3], 3).await;
 }
 
 #[tokio::test]
@@ -293,7 +296,10 @@ async fn a_node_that_has_moved_there_and_back_stays() {
     let peer_address = site.nodes[0].peer_address;
     let back = NodeState { peer_address, ..there.copy_as("back").unwrap() };
     let _running = site.serve(&back).await;
-    site.refused(&there, &back).await;
+    // Each has left the other's address.
+    let _outdated = site.serve(&there).await;
+    logs_duplicate(&back, &there).await;
+    logs_duplicate(&there, &back).await;
     back.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
     assert!(!back.data_dir.join("refused-copy").exists());
 }

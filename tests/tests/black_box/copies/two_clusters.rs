@@ -1,11 +1,11 @@
-//! All nodes of a cluster run twice, on their old and on new machines. The side with the writes goes on.
+//! All nodes of a cluster run twice, on their old and on new machines. Both sides go on, and report it.
+
+mod previous_release;
 
 use std::fs;
-use std::net::TcpListener;
-use std::process::Command;
-use std::time::Duration;
+use std::net::{SocketAddr, TcpListener};
+use std::process::{Command, Output};
 
-use anchorhold_chaos::control::CONTROL_VARIABLE;
 use anchorhold_client::{Client, ClientConfig};
 use anchorhold_cluster::{NodeExtras, NodeState, ProcessIdentity};
 use anchorhold_tests::binary;
@@ -13,48 +13,47 @@ use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::rpc::geo_anchor;
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use serde_json::Value;
-use tokio::time::Instant;
 
-use super::{Machine, Site};
+use super::{Machine, Site, counts_duplicates, exits, logs_duplicate};
 
 /// The machines of one side, and their processes if they run.
 struct Side {
     nodes: Vec<NodeState>,
     running: Vec<Machine>,
-    /// Whether these are new machines, which must be told of each other.
-    has_moved: bool,
-    clock_offset_ms: i64,
+    /// The `--join` addresses. New machines must be told of each other.
+    join: Vec<SocketAddr>,
     /// What is added to each node's configuration.
     config: String,
 }
 
 impl Side {
-    fn new(nodes: Vec<NodeState>, has_moved: bool) -> Self {
-        Self { nodes, running: Vec::new(), has_moved, clock_offset_ms: 0, config: String::new() }
+    fn new(nodes: Vec<NodeState>) -> Self {
+        Self { nodes, running: Vec::new(), join: Vec::new(), config: String::new() }
     }
 
     fn copy(&self) -> Self {
         let copies = self.nodes.iter().map(|it| it.copy_as(&format!("{}-moved", it.name)).unwrap());
-        Self::new(copies.collect(), true)
+        let nodes = Vec::from_iter(copies);
+        Self { join: nodes.iter().map(|node| node.peer_address).collect(), ..Self::new(nodes) }
     }
 
-    fn boot(&mut self, site: &mut Site) {
-        for node in &self.nodes {
-            let [control, config] = ["json", "toml"].map(|it| node.data_dir.with_extension(it));
-            let offset = self.clock_offset_ms;
-            fs::write(&control, format!(r#"{{"clock_offset_ms":{offset}}}"#)).unwrap();
-            fs::write(&config, &self.config).unwrap();
-            let mut arguments = vec![format!("--config={}", config.display())];
-            let others = self.nodes.iter().filter(|it| self.has_moved && it.name != node.name);
-            arguments.extend(others.map(|other| format!("--join={}", other.peer_address)));
-            let environment = vec![(CONTROL_VARIABLE.to_owned(), control.display().to_string())];
-            site.cluster.set_extras(&node.name, NodeExtras { arguments, environment, joins: true });
-            self.running.push(site.run(node));
-        }
+    /// Starts the first node that does not run.
+    fn boot_next(&mut self, site: &mut Site) {
+        let node = &self.nodes[self.running.len()];
+        let config = node.data_dir.with_extension("toml");
+        fs::write(&config, &self.config).unwrap();
+        let mut arguments = vec![format!("--config={}", config.display())];
+        let others = self.join.iter().filter(|address| **address != node.peer_address);
+        arguments.extend(others.map(|address| format!("--join={address}")));
+        let extras = NodeExtras { arguments, environment: Vec::new(), joins: true };
+        site.cluster.set_extras(&node.name, extras);
+        self.running.push(site.run(node));
     }
 
     async fn serve(&mut self, site: &mut Site) {
-        self.boot(site);
+        while self.running.len() < self.nodes.len() {
+            self.boot_next(site);
+        }
         for node in &self.nodes {
             node.http_port().wait_until_ready(LIVENESS_MAX).await.unwrap();
             for other in &self.nodes {
@@ -93,18 +92,19 @@ impl Side {
         }
     }
 
-    fn refused(&self) -> usize {
-        self.nodes.iter().filter(|node| node.data_dir.join("refused-copy").exists()).count()
+    /// Runs a command with a key, for JSON output.
+    fn command(&self, key: (&str, &str), line: &str) -> Output {
+        let mut command = Command::new(binary::anchorhold().unwrap());
+        command.args(line.split(' ')).arg("-ojson").env_clear().env(key.0, key.1);
+        command.env("ANCHORHOLD_ENDPOINTS", self.nodes[0].endpoint());
+        command.env("ANCHORHOLD_CA_FILE", self.nodes[0].ca_file().unwrap());
+        command.output().unwrap()
     }
 
-    /// Runs a command with a key, and returns its JSON.
+    /// Repeats a command until it prints JSON, and returns that.
     async fn json(&self, key: (&str, &str), line: &str) -> Value {
         until(line, || async {
-            let mut command = Command::new(binary::anchorhold().unwrap());
-            command.args(line.split(' ')).arg("-ojson").env_clear().env(key.0, key.1);
-            command.env("ANCHORHOLD_ENDPOINTS", self.nodes[0].endpoint());
-            command.env("ANCHORHOLD_CA_FILE", self.nodes[0].ca_file().unwrap());
-            let output = command.output().unwrap();
+            let output = self.command(key, line);
             let error = String::from_utf8(output.stderr).unwrap();
             serde_json::from_slice(&output.stdout).map_err(|_| error)
         })
@@ -112,16 +112,15 @@ impl Side {
     }
 }
 
-/// A cluster with 10 anchors in one shard, so one node acknowledges all writes.
+/// A cluster with 10 anchors in one shard.
 struct Move {
     site: Site,
     api_key: String,
 }
 
 impl Move {
-    async fn prepare(nodes: usize) -> (Self, Side) {
-        let mut site = Site::start(nodes).await;
-        let mut old = Side::new(site.nodes.clone(), false);
+    async fn prepare(mut site: Site) -> (Self, Side) {
+        let mut old = Side::new(site.nodes.clone());
         for node in &old.nodes {
             site.cluster.kill_node(&node.name).unwrap();
         }
@@ -149,105 +148,118 @@ impl Move {
         }
     }
 
-    /// Waits until one side has lost its quorum to refusals. The other must be whole, and have its anchors.
-    async fn check(&self, winner: &Side, loser: &Side, anchors: u64) {
-        until("one side is refused", || async {
-            let is_over = 0 < winner.refused() || loser.nodes.len() / 2 < loser.refused();
-            is_over.then_some(()).ok_or("both run")
+    fn check_status(&self, side: &Side) -> Output {
+        let admin_key = self.site.cluster.admin_key().unwrap();
+        side.command(("ANCHORHOLD_ADMIN_KEY", &admin_key), "cluster status --check")
+    }
+
+    /// A side has its anchors, and none of its nodes has exited or is marked as a copy.
+    async fn check_serves(&self, side: &Side, anchors: u64) {
+        let counted = side.json(("ANCHORHOLD_API_KEY", &self.api_key), "anchor count").await;
+        assert_eq!(counted["anchors"].as_u64(), Some(anchors));
+        for (node, machine) in side.nodes.iter().zip(&side.running) {
+            assert_eq!(machine.0.borrow_mut().try_wait().unwrap(), None, "{}", node.name);
+            assert!(!node.data_dir.join("refused-copy").exists(), "{}", node.name);
+        }
+    }
+
+    /// Waits until each node of a side names its duplicate in its log, and in a finding with this code
+    /// that fails the status check. Its metric must count it too.
+    async fn check_reports(&self, side: &Side, other: &Side, code: &str) {
+        for (node, duplicate) in side.nodes.iter().zip(&other.nodes) {
+            logs_duplicate(node, duplicate).await;
+            counts_duplicates(node, 1).await;
+            let message = format!("also runs at {}", duplicate.peer_address);
+            let is_it = |finding: &Value| {
+                finding["code"] == code
+                    && finding["severity"] == "degraded"
+                    && finding["message"].as_str().unwrap().contains(&message)
+            };
+            until("the status check fails and names the duplicate", || async {
+                let output = self.check_status(side);
+                let status: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+                let has_it = status["findings"].as_array().is_some_and(|all| all.iter().any(is_it));
+                if has_it && !output.status.success() { Ok(()) } else { Err(output) }
+            })
+            .await;
+        }
+    }
+
+    /// Both sides report each other, and go on serving their own anchors.
+    async fn check_both_run(&self, sides: [&Side; 2], anchors: [u64; 2]) {
+        self.check_reports(sides[0], sides[1], "node_duplicated").await;
+        self.check_reports(sides[1], sides[0], "node_duplicated").await;
+        for (side, anchors) in sides.into_iter().zip(anchors) {
+            self.check_serves(side, anchors).await;
+        }
+    }
+
+    /// Waits until a side is healthy, and counts no duplicates.
+    async fn check_clears(&self, side: &Side) {
+        for node in &side.nodes {
+            counts_duplicates(node, 0).await;
+        }
+        until("the status check passes", || async {
+            let output = self.check_status(side);
+            if output.status.success() { Ok(()) } else { Err(output) }
         })
         .await;
-        assert_eq!(winner.refused(), 0, "the wrong side was refused");
-        let counted = winner.json(("ANCHORHOLD_API_KEY", &self.api_key), "anchor count").await;
-        assert_eq!((counted["anchors"].as_u64(), winner.refused()), (Some(anchors), 0));
     }
+}
+
+#[tokio::test]
+#[ignore = "slow: waits until the report clears"]
+async fn an_outdated_copy_without_writes_does_not_end_the_machine_with_the_data() {
+    let _permit = reserve_nodes(2).await;
+    let (mut test, mut original) = Move::prepare(Site::start(1).await).await;
+    original.stop().await;
+    let mut copy = original.copy();
+    original.serve(&mut test.site).await;
+    test.write(&original, 100).await;
+    // The copy starts while the original reboots.
+    original.stop().await;
+    copy.serve(&mut test.site).await;
+    original.serve(&mut test.site).await;
+    test.check_both_run([&original, &copy], [110, 10]).await;
+
+    copy.kill();
+    test.check_clears(&original).await;
+    test.check_serves(&original, 110).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: restarts all nodes, and waits until the report clears"]
+async fn a_moved_cluster_and_its_old_machines_report_each_other_until_those_stop() {
+    let _permit = reserve_nodes(6).await;
+    let (mut test, mut old) = Move::prepare(Site::start(3).await).await;
+    old.kill();
+    let mut new = old.copy();
+    new.serve(&mut test.site).await;
+    test.write(&new, 100).await;
+    test.check_clears(&new).await;
+
+    // Without a quorum it asks at its `--join` addresses, which now lead to the new machines.
+    old.join.clone_from(&new.join);
+    old.boot_next(&mut test.site);
+    logs_duplicate(&old.nodes[0], &new.nodes[0]).await;
+    old.serve(&mut test.site).await;
+    test.write(&old, 3).await;
+    test.check_both_run([&old, &new], [13, 110]).await;
+
+    old.kill();
+    test.check_clears(&new).await;
+    test.check_serves(&new, 110).await;
 }
 
 async fn resume_the_old_machines(nodes: usize) {
     let _permit = reserve_nodes(2 * nodes).await;
-    let (mut test, old) = Move::prepare(nodes).await;
+    let (mut test, old) = Move::prepare(Site::start(nodes).await).await;
     old.pause().await;
     let mut new = old.copy();
     new.serve(&mut test.site).await;
     test.write(&new, 100).await;
     old.resume();
-    test.check(&new, &old, 110).await;
-}
-
-async fn give_up_the_move(nodes: usize) {
-    let _permit = reserve_nodes(2 * nodes).await;
-    let (mut test, mut old) = Move::prepare(nodes).await;
-    old.kill();
-    let mut new = old.copy();
-    new.serve(&mut test.site).await;
-    test.write(&new, 3).await;
-    new.kill();
-    old.serve(&mut test.site).await;
-    test.write(&old, 100).await;
-    if nodes == 1 {
-        // The count of its writes outlasts a crash.
-        old.kill();
-        old.serve(&mut test.site).await;
-    }
-    new.boot(&mut test.site);
-    test.check(&old, &new, 110).await;
-}
-
-async fn boot_with_the_time_of_the_shutdown(nodes: usize) {
-    let _permit = reserve_nodes(2 * nodes).await;
-    let (mut test, mut old) = Move::prepare(nodes).await;
-    old.kill();
-    let shutdown = Instant::now();
-    let mut new = old.copy();
-    new.serve(&mut test.site).await;
-    test.write(&new, 100).await;
-    // So that the old machines have a quorum when they are found.
-    new.kill();
-    old.clock_offset_ms = -i64::try_from(shutdown.elapsed().as_millis()).unwrap() - 1_000;
-    old.serve(&mut test.site).await;
-    new.boot(&mut test.site);
-    test.check(&new, &old, 110).await;
-}
-
-async fn move_to_late_clocks(nodes: usize) {
-    let _permit = reserve_nodes(2 * nodes).await;
-    let (mut test, mut old) = Move::prepare(nodes).await;
-    let ended = Instant::now();
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    old.stop().await;
-    let mut new = old.copy();
-    // By these clocks the move falls into the last seconds of the old machines.
-    new.clock_offset_ms = -i64::try_from(ended.elapsed().as_millis()).unwrap();
-    new.serve(&mut test.site).await;
-    test.write(&new, 100).await;
-    new.kill();
-    old.serve(&mut test.site).await;
-    new.boot(&mut test.site);
-    test.check(&new, &old, 110).await;
-}
-
-/// Runs a copy that cannot reach its original, some time after the copying, and kills it.
-async fn run_a_copy_unseen(test: &mut Move, old: &mut Side, delay: Duration) -> Side {
-    old.kill();
-    let mut copy = old.copy();
-    old.serve(&mut test.site).await;
-    tokio::time::sleep(delay).await;
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    copy.config = "[peer_dial]\n".to_owned();
-    for node in &old.nodes {
-        copy.config +=
-            &format!("\"{}\" = \"{}\"\n", node.peer_address, silent.local_addr().unwrap());
-    }
-    copy.serve(&mut test.site).await;
-    test.write(&copy, 100).await;
-    copy.kill();
-    copy.config.clear();
-    copy
-}
-
-async fn write_to_a_copy_beside_its_original(mut test: Move, mut old: Side) {
-    let mut copy = run_a_copy_unseen(&mut test, &mut old, Duration::ZERO).await;
-    copy.boot(&mut test.site);
-    test.check(&old, &copy, 10).await;
+    test.check_both_run([&old, &new], [10, 110]).await;
 }
 
 #[tokio::test]
@@ -265,98 +277,45 @@ async fn a_moved_cluster_stays_when_its_paused_old_machines_resume() {
 #[tokio::test]
 #[ignore = "slow: restarts a node five times"]
 async fn an_old_machine_that_has_served_again_stays_when_the_abandoned_one_boots() {
-    give_up_the_move(1).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: restarts all nodes five times"]
-async fn an_old_cluster_that_has_served_again_stays_when_the_abandoned_one_boots() {
-    give_up_the_move(3).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: restarts a node four times"]
-async fn a_moved_node_stays_when_its_old_machine_boots_with_the_time_of_its_shutdown() {
-    boot_with_the_time_of_the_shutdown(1).await;
-}
-
-#[tokio::test]
-#[ignore = "long: restarts all nodes four times"]
-async fn a_moved_cluster_stays_when_its_old_machines_boot_with_the_time_of_their_shutdown() {
-    boot_with_the_time_of_the_shutdown(3).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: restarts a node four times"]
-async fn a_moved_node_stays_although_its_clock_is_behind() {
-    move_to_late_clocks(1).await;
-}
-
-#[tokio::test]
-#[ignore = "long: restarts all nodes four times"]
-async fn a_moved_cluster_stays_although_its_clocks_are_behind() {
-    move_to_late_clocks(3).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: waits for a silent node"]
-async fn a_copy_that_started_beside_its_running_original_loses_although_it_has_writes() {
     let _permit = reserve_nodes(2).await;
-    let (test, old) = Move::prepare(1).await;
-    write_to_a_copy_beside_its_original(test, old).await;
-}
-
-#[tokio::test]
-#[ignore = "long: waits for silent nodes"]
-async fn a_copied_cluster_that_started_beside_its_running_original_loses_although_it_has_writes() {
-    let _permit = reserve_nodes(6).await;
-    let (test, old) = Move::prepare(3).await;
-    write_to_a_copy_beside_its_original(test, old).await;
-}
-
-#[tokio::test]
-#[ignore = "long: waits until the copy's last note is old"]
-async fn a_copy_loses_although_its_original_loses_time_in_a_reboot() {
-    let _permit = reserve_nodes(2).await;
-    let (mut test, mut old) = Move::prepare(1).await;
-    let copied = Instant::now();
-    let mut copy = run_a_copy_unseen(&mut test, &mut old, Duration::from_secs(13)).await;
-    let running = Instant::now();
-    old.stop().await;
-    // It loses so much that the copy seems to have started before it was made.
-    tokio::time::sleep(running - copied + Duration::from_secs(10)).await;
-    old.clock_offset_ms = -i64::try_from(running.elapsed().as_millis()).unwrap();
-    old.serve(&mut test.site).await;
-    copy.boot(&mut test.site);
-    test.check(&old, &copy, 10).await;
-}
-
-#[tokio::test]
-#[ignore = "long: repeats a move and a copy before finalizing"]
-async fn before_finalizing_a_moved_node_stays_and_a_copy_does_not() {
-    let _permit = reserve_nodes(2).await;
-    let (mut test, mut old) = Move::prepare(1).await;
+    let (mut test, mut old) = Move::prepare(Site::start(1).await).await;
     old.kill();
-    let stamp = r#"{"data_format":8,"written_by":"0.7.0"}"#;
-    fs::write(old.nodes[0].data_dir.join("format"), stamp).unwrap();
     let mut new = old.copy();
     new.serve(&mut test.site).await;
-    old.boot(&mut test.site);
-    test.check(&new, &old, 10).await;
-    write_to_a_copy_beside_its_original(test, new).await;
+    test.write(&new, 3).await;
+    new.stop().await;
+    old.serve(&mut test.site).await;
+    test.write(&old, 100).await;
+    new.serve(&mut test.site).await;
+    test.check_both_run([&old, &new], [110, 13]).await;
+}
+
+#[tokio::test]
+#[ignore = "slow: restarts all nodes"]
+async fn a_copied_cluster_that_starts_beside_its_running_original_is_refused() {
+    let _permit = reserve_nodes(4).await;
+    let (mut test, mut original) = Move::prepare(Site::start(3).await).await;
+    original.kill();
+    let copy = original.copy();
+    original.serve(&mut test.site).await;
+    for (copy, original) in copy.nodes.iter().zip(&original.nodes) {
+        test.site.refused(copy, original).await;
+    }
+    test.check_clears(&original).await;
+    test.check_serves(&original, 10).await;
 }
 
 #[tokio::test]
 #[ignore = "long: moves all nodes, one after the other"]
 async fn a_node_with_writes_is_refused_by_peers_that_have_moved_since_its_start() {
     let _permit = reserve_nodes(4).await;
-    let (mut test, mut all) = Move::prepare(3).await;
+    let (mut test, mut all) = Move::prepare(Site::start(3).await).await;
     all.stop().await;
     all.serve(&mut test.site).await;
     let (mut moved, mut dial) = (Vec::new(), "[peer_dial]\n".to_owned());
     while 1 < all.nodes.len() {
         all.running.pop();
-        let old = Side::new(all.nodes.pop().into_iter().collect(), false);
+        let old = Side::new(all.nodes.pop().into_iter().collect());
         let mut peer = old.copy();
         // The catalog on the copied disk may be from before this move.
         dial +=
@@ -372,25 +331,6 @@ async fn a_node_with_writes_is_refused_by_peers_that_have_moved_since_its_start(
     copy.config = format!("{dial}\"{from}\" = \"{to}\"\n");
     copy.serve(&mut test.site).await;
     all.resume();
-    test.check(&copy, &all, 10).await;
-}
-
-#[tokio::test]
-#[ignore = "slow: restarts a node five times"]
-async fn only_one_is_refused_when_a_move_back_is_given_up() {
-    let _permit = reserve_nodes(2).await;
-    let (mut test, mut old) = Move::prepare(1).await;
-    old.kill();
-    let mut there = old.copy();
-    there.serve(&mut test.site).await;
-    there.kill();
-    let mut back = there.copy();
-    back.nodes[0].peer_address = old.nodes[0].peer_address;
-    back.serve(&mut test.site).await;
-    back.kill();
-    there.serve(&mut test.site).await;
-    test.write(&there, 100).await;
-    // Each has left the other's address, so each calls the other.
-    back.boot(&mut test.site);
-    test.check(&there, &back, 110).await;
+    exits(&all.running[0], &all.nodes[0], &copy.nodes[0]).await;
+    test.check_serves(&copy, 10).await;
 }
