@@ -6,7 +6,6 @@ use std::time::Duration;
 use anchorhold_proto::{admin_v1 as admin, v1};
 use prost::Message;
 
-use crate::features::{self, Feature};
 use crate::method::{self, Method};
 use crate::routes::Target;
 use crate::transfer::Deadline;
@@ -24,7 +23,7 @@ pub struct AdminClient {
 }
 
 macro_rules! reads {
-    ($($(#[$doc:meta])+ $name:ident($request:ident) -> $reply:ident = $method:ident $(, uses $uses:expr)?;)+) => {
+    ($($(#[$doc:meta])+ $name:ident($request:ident) -> $reply:ident = $method:ident;)+) => {
         $($(#[$doc])+
         ///
         /// # Errors
@@ -33,15 +32,13 @@ macro_rules! reads {
             &self,
             request: admin::$request,
         ) -> Result<admin::$reply, ClientError> {
-            $(let uses: fn(&admin::$request) -> Feature = $uses;
-            features::require(&self.transport, uses(&request), self.deadline).await?;)?
             self.call(method::$method, &request, None).await
         })+
     };
 }
 
 macro_rules! writes {
-    ($($(#[$doc:meta])+ $name:ident($request:ident) -> $reply:ident = $method:ident $(, uses $uses:expr)?;)+) => {
+    ($($(#[$doc:meta])+ $name:ident($request:ident) -> $reply:ident = $method:ident;)+) => {
         $($(#[$doc])+
         ///
         /// # Errors
@@ -50,8 +47,6 @@ macro_rules! writes {
             &self,
             mut request: admin::$request,
         ) -> Result<admin::$reply, ClientError> {
-            $(let uses: fn(&admin::$request) -> Feature = $uses;
-            features::require(&self.transport, uses(&request), self.deadline).await?;)?
             if request.request_id.is_empty() {
                 request.request_id = self.transport.new_request_id();
             }
@@ -79,7 +74,7 @@ impl AdminClient {
     /// Names the nodes that have not confirmed all revocations, blocks and erasures so far.
     ///
     /// # Errors
-    /// As [`AdminClient`] says. Nodes before 0.5.0 do not have the method.
+    /// As [`AdminClient`] says.
     pub async fn confirm_access(
         &self,
         request: v1::ConfirmAccessRequest,
@@ -98,13 +93,11 @@ impl AdminClient {
         create_named_api_key(CreateNamedApiKeyRequest) -> CreateNamedApiKeyResponse
             = CREATE_NAMED_API_KEY;
         /// Lets an account trust an OIDC issuer.
-        set_issuer(SetIssuerRequest) -> SetIssuerResponse = SET_ISSUER,
-            uses |it| features::of_issuers(it.issuer.iter().chain(&it.own_issuer));
+        set_issuer(SetIssuerRequest) -> SetIssuerResponse = SET_ISSUER;
         /// Ends an account's trust in an OIDC issuer.
         delete_issuer(DeleteIssuerRequest) -> DeleteIssuerResponse = DELETE_ISSUER;
         /// Sets some limits of an account, and keeps the others.
-        set_quota(SetQuotaRequest) -> SetQuotaResponse = SET_QUOTA,
-            uses |it| features::of_quota(it.quota);
+        set_quota(SetQuotaRequest) -> SetQuotaResponse = SET_QUOTA;
         /// Removes all limits of an account.
         clear_quota(ClearQuotaRequest) -> ClearQuotaResponse = CLEAR_QUOTA;
         /// Makes an API key in place of the older of two.
@@ -230,8 +223,7 @@ impl AdminClient {
         read_shard_feature_map(ReadShardFeatureMapRequest) -> ReadShardFeatureMapResponse
             = READ_SHARD_FEATURE_MAP;
         /// Creates an account of a backup.
-        begin_restore(BeginRestoreRequest) -> BeginRestoreResponse = BEGIN_RESTORE,
-            uses features::of_restored_account;
+        begin_restore(BeginRestoreRequest) -> BeginRestoreResponse = BEGIN_RESTORE;
         /// Reads anchors, to compare them with a backup.
         get_stored_anchors(GetStoredAnchorsRequest) -> GetStoredAnchorsResponse
             = GET_STORED_ANCHORS;
@@ -241,8 +233,7 @@ impl AdminClient {
 
     writes! {
         /// Writes anchors of a backup.
-        restore_anchors(RestoreAnchorsRequest) -> RestoreAnchorsResponse = RESTORE_ANCHORS,
-            uses |it| features::of_anchors(it.anchors.iter().flat_map(|it| &it.anchor));
+        restore_anchors(RestoreAnchorsRequest) -> RestoreAnchorsResponse = RESTORE_ANCHORS;
     }
 
     /// Finalizes an upgrade, after which there is no rollback. Needs no request id.

@@ -21,7 +21,6 @@ use crate::method::Method;
 use crate::redial::{ConnectionSlot, Dialer};
 use crate::{ClientConfig, ClientError, RetryConfig};
 
-/// A fenced node takes a client with tonic's bare user agent for the `export` of release 0.2.0.
 const USER_AGENT: &str = concat!("anchorhold-rust/", env!("CARGO_PKG_VERSION"));
 
 /// A node as this process sees it.

@@ -6,11 +6,10 @@ use std::time::Duration;
 use anchorhold_model::{AnchorId, Key};
 use anchorhold_proto::v1::batch_get_anchors_result::Result as Got;
 use anchorhold_proto::v1::locate_request::Criterion;
-use anchorhold_proto::{Reason, convert, v1};
+use anchorhold_proto::{Reason, admin_v1, convert, v1};
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::features::{self, Feature};
 use crate::method::{self, Method};
 use crate::request_ids::{RequestIds, Subject};
 use crate::routes::{self, Target};
@@ -144,6 +143,27 @@ impl Client {
         self.transport.set_credential(credential)
     }
 
+    /// Whether the cluster is finalized at this data format or a later one, such as 10 for release 0.9.0.
+    /// Ask before sending a field of that format, because a node of the previous release would ignore it.
+    ///
+    /// A cluster never goes back to an earlier format, so after a `true` this handle and its clones answer
+    /// without a call.
+    ///
+    /// # Errors
+    /// As [`Client`] says.
+    pub async fn has_format(&self, format: u32) -> Result<bool, ClientError> {
+        let cluster = self.transport.cluster();
+        if format <= cluster.known_format() {
+            return Ok(true);
+        }
+        let call = self.to_any_node(method::GET_SERVER_INFO, &admin_v1::GetServerInfoRequest {});
+        let info: admin_v1::GetServerInfoResponse = self.transport.call(call).await?;
+        let number = |feature: &String| feature.strip_prefix("format-")?.parse::<u32>().ok();
+        let newest = info.features.iter().filter_map(number).max().unwrap_or(0);
+        cluster.note_format(newest);
+        Ok(format <= newest)
+    }
+
     /// Exchanges this client's API key for a short-lived token, for a device.
     ///
     /// # Errors
@@ -152,7 +172,6 @@ impl Client {
         &self,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, ClientError> {
-        self.require(features::of_token(&request)).await?;
         let call = Call {
             method: method::CREATE_TOKEN,
             target: Target::Any,
@@ -171,7 +190,6 @@ impl Client {
         &self,
         mut request: v1::BlockSubjectRequest,
     ) -> Result<v1::BlockSubjectResponse, ClientError> {
-        self.require(Some((features::FORMAT_4, "blocking a subject"))).await?;
         self.name(&mut request.request_id);
         let (method, body) = (method::BLOCK_SUBJECT, request.encode_to_vec().into());
         let request_id = Some(request.request_id.as_str());
@@ -180,7 +198,7 @@ impl Client {
     }
 
     /// Blocks a subject and deletes its anchors, so that no restore brings them back. Call it again until
-    /// the response is `complete`. Needs an owner's API key, and a cluster that is finalized for 0.4.0.
+    /// the response is `complete`. Needs an owner's API key.
     ///
     /// # Errors
     /// As [`Client`] says. Sending it again is safe.
@@ -206,7 +224,7 @@ impl Client {
     /// owner's API key.
     ///
     /// # Errors
-    /// As [`Client`] says. Nodes before 0.5.0 do not have the method.
+    /// As [`Client`] says.
     pub async fn confirm_access(
         &self,
         request: v1::ConfirmAccessRequest,
@@ -239,7 +257,6 @@ impl Client {
         request: impl Into<v1::CreateAnchorRequest>,
     ) -> Result<v1::CreateAnchorResponse, ClientError> {
         let mut request = request.into();
-        self.require(features::of_anchors(&request.anchor)).await?;
         let is_given = self.name(&mut request.request_id);
         let target = self.target_of_new(request.anchor.as_ref());
         let subject = Subject::Places(request.anchor.as_slice());
@@ -258,7 +275,6 @@ impl Client {
         request: impl Into<v1::BatchCreateAnchorsRequest>,
     ) -> Result<v1::BatchCreateAnchorsResponse, ClientError> {
         let mut request = request.into();
-        self.require(features::of_anchors(&request.anchors)).await?;
         let is_given = self.name(&mut request.request_id);
         let target = self.target_of_new(request.anchors.first());
         let subject = if request.keep_ids {
@@ -314,7 +330,6 @@ impl Client {
         request: impl Into<v1::UpdateAnchorRequest>,
     ) -> Result<v1::UpdateAnchorResponse, ClientError> {
         let mut request = request.into();
-        self.require(features::of_anchors(&request.anchor)).await?;
         let is_given = self.name(&mut request.request_id);
         let key = request.anchor.as_ref().and_then(|anchor| key_of_id(&anchor.id));
         let target = key.map_or(Target::Any, Target::Leader);
@@ -411,7 +426,6 @@ impl Client {
         &self,
         mut request: v1::ListAnchorsRequest,
     ) -> Result<v1::ListAnchorsResponse, ClientError> {
-        self.require(features::of_listing(&request)).await?;
         self.demand(&mut request.read)?;
         self.read(method::LIST_ANCHORS, read_target(None, request.read.as_ref()), &request).await
     }
@@ -424,12 +438,11 @@ impl Client {
     /// Counts the anchors of one page. [`Client::count_all`] adds up the pages.
     ///
     /// # Errors
-    /// As [`Client`] says; NOT_FINALIZED.
+    /// As [`Client`] says.
     pub async fn count_anchors(
         &self,
         mut request: v1::CountAnchorsRequest,
     ) -> Result<v1::CountAnchorsResponse, ClientError> {
-        self.require(features::of_count(&mut request)).await?;
         self.demand(&mut request.read)?;
         self.read(method::COUNT_ANCHORS, read_target(None, request.read.as_ref()), &request).await
     }
@@ -448,7 +461,6 @@ impl Client {
         request: impl Into<v1::LocateRequest>,
     ) -> Result<v1::LocateResponse, ClientError> {
         let mut request = request.into();
-        self.require(features::of_filter(request.filter.as_ref())).await?;
         self.demand(&mut request.read)?;
         let key = self.key_of_criterion(request.criterion.as_ref());
         let target = read_target(key, request.read.as_ref());
@@ -465,7 +477,6 @@ impl Client {
         &self,
         mut request: v1::LocalizeRequest,
     ) -> Result<v1::LocalizeResponse, ClientError> {
-        self.require(features::of_localize(&request)).await?;
         self.demand(&mut request.read)?;
         let key = match &request.prior {
             None | Some(v1::localize_request::Prior::Radio(_)) => None,
@@ -509,12 +520,11 @@ impl Client {
     /// converts and compresses the frames. It may take a minute, and a second more for each 32 kB.
     ///
     /// # Errors
-    /// As [`Client::build_map`] and [`Client::create_anchor`]; NOT_FINALIZED.
+    /// As [`Client::build_map`] and [`Client::create_anchor`].
     pub async fn host_anchor(
         &self,
         mut request: v1::HostAnchorRequest,
     ) -> Result<v1::HostAnchorResponse, ClientError> {
-        self.require(Some((features::FORMAT_4, "HostAnchor"))).await?;
         let is_given = self.name(&mut request.request_id);
         let subject = Subject::Places(request.anchor.as_slice());
         let naming = Naming { request_id: &request.request_id, is_given, subject };
@@ -523,22 +533,9 @@ impl Client {
         patient.write(method::HOST_ANCHOR, Target::Near, &request, naming).await
     }
 
-    /// Whether all nodes take JPEG frames, links and `HostAnchor`. Not if a proxy withholds the answer.
-    pub(crate) async fn has_format_4(&self) -> Result<bool, ClientError> {
-        use tonic::Code::{PermissionDenied, Unimplemented};
-        match features::has_format(&self.transport, features::FORMAT_4, self.deadline).await {
-            Err(error) if matches!(error.code(), Unimplemented | PermissionDenied) => Ok(false),
-            answer => answer,
-        }
-    }
-
     #[cfg(any(test, feature = "device"))]
     pub(crate) fn transport(&self) -> &Transport {
         &self.transport
-    }
-
-    async fn require(&self, feature: Feature) -> Result<(), ClientError> {
-        features::require(&self.transport, feature, self.deadline).await
     }
 
     /// Gives a write a request id if it has none. Returns whether the caller gave one.

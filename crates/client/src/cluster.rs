@@ -31,8 +31,8 @@ struct State {
     foreign: BTreeSet<String>,
     /// Whether requests ask for the data of fenced nodes.
     is_salvage: bool,
-    /// The formats that the chosen cluster is known to have.
-    formats: BTreeSet<&'static str>,
+    /// The newest data format that the chosen cluster is known to have; 0 if none is known.
+    format: u32,
 }
 
 /// A channel whose requests name the chosen cluster.
@@ -63,12 +63,13 @@ impl ClusterChoice {
         }
     }
 
-    pub(crate) fn has_format(&self, name: &str) -> bool {
-        self.0.read().formats.contains(name)
+    pub(crate) fn known_format(&self) -> u32 {
+        self.0.read().format
     }
 
-    pub(crate) fn note_format(&self, name: &'static str) {
-        self.0.write().formats.insert(name);
+    pub(crate) fn note_format(&self, format: u32) {
+        let state = &mut *self.0.write();
+        state.format = state.format.max(format);
     }
 
     pub(crate) fn is_made(&self) -> bool {
@@ -100,7 +101,7 @@ impl ClusterChoice {
         }
         if state.endpoints.is_subset(&state.foreign) {
             tracing::warn!("all endpoints belong to another cluster now, which is used instead");
-            (state.chosen, state.foreign, state.formats) = Default::default();
+            (state.chosen, state.foreign, state.format) = Default::default();
         }
         is_failure
     }
@@ -154,7 +155,9 @@ mod tests {
         assert_eq!(note("a", "new", false), (false, chosen("old")));
         assert_eq!(note("a", "old", false), (true, chosen("old")));
         assert_eq!(note("b", "new", true), (true, chosen("old")));
+        choice.note_format(10);
         assert_eq!(note("a", "new", true), (true, None));
+        assert_eq!(choice.known_format(), 0, "the next cluster may have an earlier format");
         assert_eq!(note("a", "new", false), (true, chosen("new")));
     }
 }

@@ -298,9 +298,7 @@ impl Device {
             return Ok(response);
         }
         asks_node.notify_one();
-        if client.has_format_4().await? {
-            request.observation = request.observation.map(compressed);
-        }
+        request.observation = request.observation.map(compressed);
         let linked_filter = request.linked_filter.clone();
         let response = client.localize(request).await?;
         let found =

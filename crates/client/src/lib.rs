@@ -21,6 +21,9 @@
 //! * A [`ClientError`] says by a stable [`Reason`] what happened, and of a write whether it may have
 //!   been done.
 //!
+//! The cluster must be finalized at release 0.8.0 or later. [`Client::has_format`] tells whether it has
+//! the features of a later release.
+//!
 //! ```no_run
 //! use anchorhold_client::{Client, ClientConfig, v1};
 //!
@@ -69,7 +72,6 @@ mod device;
 mod download;
 mod error;
 mod escape;
-mod features;
 mod frame;
 mod hosting;
 mod link;

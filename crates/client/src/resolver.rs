@@ -49,7 +49,6 @@ pub struct Resolver {
     request: v1::LocalizeRequest,
     axes: Axes,
     places_by_space: bool,
-    takes_jpeg: Option<bool>,
     started: Instant,
     schedule: Schedule,
     session: Session,
@@ -93,7 +92,6 @@ impl Resolver {
             request: v1::LocalizeRequest { observation: None, ..request },
             axes,
             places_by_space: false,
-            takes_jpeg: None,
             started: Instant::now(),
             schedule: Schedule::new(SEARCH_INTERVAL_S, REST_INTERVAL_S, is_by_ids),
             session: Session::default(),
@@ -198,7 +196,6 @@ impl Resolver {
                 request: self.request_for(&plan),
                 schedule: self.schedule.clone(),
                 evidence: self.session.search.take_evidence(),
-                takes_jpeg: self.takes_jpeg,
             };
             self.run(exchange.start(self.axes.prepare(frame))).await?;
         } else {
@@ -221,11 +218,11 @@ impl Resolver {
                 return Ok(None);
             }
         };
-        let Exchange { plan, request, schedule, takes_jpeg, .. } = exchange;
-        (self.schedule, self.takes_jpeg) = (schedule, takes_jpeg);
+        let Exchange { plan, schedule, .. } = exchange;
+        self.schedule = schedule;
         let outcome = response.map(|response| {
             self.session.search.keep_evidence(&response);
-            self.accept(response, &plan, &request)
+            self.accept(response, &plan)
         });
         match &outcome {
             Ok(outcome) => self.schedule.record(plan, *outcome),
@@ -342,21 +339,14 @@ impl Resolver {
         request
     }
 
-    fn accept(
-        &mut self,
-        response: v1::LocalizeResponse,
-        plan: &Plan,
-        request: &v1::LocalizeRequest,
-    ) -> Outcome {
-        let named = if let Some(Prior::Anchors(it)) = &request.prior { it.ids.len() } else { 0 };
-        // By ids, a node of 0.2.0 does not say that it has left some out.
-        let is_cut = response.truncated || response.anchors.len() + response.misses.len() < named;
+    fn accept(&mut self, response: v1::LocalizeResponse, plan: &Plan) -> Outcome {
         let session = &mut self.session;
         // The hint of a refresh may be about an anchor that is found already.
         if plan.is_search && (!plan.is_refresh || session.found.tracks.is_empty()) {
             session.search.advise(&response);
         }
-        let outcome = Outcome { is_cut, ..session.found.keep(&response, &plan.pose) };
+        let outcome =
+            Outcome { is_cut: response.truncated, ..session.found.keep(&response, &plan.pose) };
         if outcome.has_jumped {
             session.search = SearchState::default();
         }

@@ -114,8 +114,6 @@ impl Watch {
 
     async fn open(&mut self) -> Result<v1::WatchResponse, ClientError> {
         sleep_until(self.open_at).await;
-        let feature = crate::features::of_filter(self.request.filter.as_ref());
-        crate::features::require(&self.transport, feature, self.deadline).await?;
         let call = Call {
             method: method::WATCH,
             target: Target::Any,

@@ -53,7 +53,7 @@ impl Device {
     /// The device then holds it, unless the mode is `Keypoints`.
     ///
     /// # Errors
-    /// As that; NOT_FINALIZED before release 0.4.0.
+    /// As that.
     pub async fn host(
         &self,
         frames: Vec<v1::Observation>,
@@ -79,7 +79,7 @@ impl Device {
         axes: Axes,
         tracking_from_anchor: v1::RigidTransform,
     ) -> Result<BuiltMap, ClientError> {
-        let built = build(build_request(frames, axes, tracking_from_anchor, false), None).await?;
+        let built = build(build_request(frames, axes, tracking_from_anchor), None).await?;
         Ok(BuiltMap {
             feature_map: built.feature_map.unwrap_or_default(),
             summary: built.summary.unwrap_or_default(),
@@ -149,7 +149,7 @@ impl Device {
         }
         let v1::GetFeatureMapResponse { feature_map, etag, .. } =
             client.get_feature_map(id).await?;
-        let request = build_request(frames, axes, tracking_from_anchor, false);
+        let request = build_request(frames, axes, tracking_from_anchor);
         let built = v1::BuildMapResponse { etag, ..build(request, feature_map).await? };
         let map = built.feature_map.clone().unwrap_or_default();
         Ok(self.hold(client.store_extended_map(id, built).await?, map, false, clears).await)

@@ -36,7 +36,7 @@ pub(super) enum Finished {
     Read(BTreeMap<String, Option<v1::Anchor>>),
 }
 
-/// What localizing a frame needs. The resolver takes `schedule` and `takes_jpeg` back at the end.
+/// What localizing a frame needs. The resolver takes `schedule` back at the end.
 #[derive(Debug)]
 pub(super) struct Exchange {
     pub(super) client: Client,
@@ -46,7 +46,6 @@ pub(super) struct Exchange {
     pub(super) request: v1::LocalizeRequest,
     pub(super) schedule: Schedule,
     pub(super) evidence: Bytes,
-    pub(super) takes_jpeg: Option<bool>,
 }
 
 impl Exchange {
@@ -81,7 +80,7 @@ impl Exchange {
     }
 
     async fn send(
-        &mut self,
+        &self,
         frame: v1::Observation,
         is_first: bool,
         asks_node: &Notify,
@@ -96,13 +95,7 @@ impl Exchange {
         if let Some(local) = &self.local {
             return local.localize(request, self.purpose, asks_node).await;
         }
-        let takes_jpeg = match self.takes_jpeg {
-            Some(known) => known,
-            None => *self.takes_jpeg.insert(self.client.has_format_4().await?),
-        };
-        if takes_jpeg {
-            request.observation = request.observation.map(compressed);
-        }
+        request.observation = request.observation.map(compressed);
         self.client.localize(request).await
     }
 }

@@ -54,7 +54,7 @@ impl SearchState {
     }
 }
 
-/// For a node of 0.4.0, and for frames that cannot add evidence.
+/// For frames that cannot add evidence.
 fn estimate(response: &v1::LocalizeResponse) -> (ResolverHint, f64) {
     let untrusted = response.anchors.iter().filter(|it| !it.trusted).map(|it| it.inliers).max();
     let missed = response.misses.iter().map(|it| it.inliers).max().unwrap_or(0);

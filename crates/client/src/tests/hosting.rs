@@ -1,4 +1,4 @@
-//! The time limits of BuildMap, and what `host` leaves behind.
+//! The time limits of BuildMap, and the call that `host` makes.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ impl LocalizationService for Node {
         &self,
         request: Request<v1::LocalizeRequest>,
     ) -> Result<Response<v1::LocalizeResponse>, Status> {
-        self.take(&request, &prost::Message::encoded_len(request.get_ref()).to_string()).await?;
+        let camera = request.get_ref().observation.as_ref().and_then(|it| it.camera.as_ref());
+        self.take(&request, &camera.map_or(0, |it| it.width * it.height).to_string()).await?;
         let reason = v1::MissReason::TooFewInliers.into();
         let misses = vec![v1::LocalizeMiss { reason, inliers: 12, ..Default::default() }];
         // The evidence lists the times of the requests that have handed it on.
@@ -26,9 +27,11 @@ impl LocalizationService for Node {
 
     async fn host_anchor(
         &self,
-        _: Request<v1::HostAnchorRequest>,
+        request: Request<v1::HostAnchorRequest>,
     ) -> Result<Response<v1::HostAnchorResponse>, Status> {
-        Err(Status::unimplemented("release 0.2.0 has none"))
+        self.take(&request, "host").await?;
+        let anchor = request.into_inner().anchor;
+        Ok(Response::new(v1::HostAnchorResponse { anchor, ..Default::default() }))
     }
 
     async fn build_map(
@@ -55,24 +58,12 @@ async fn build_map_gets_one_attempt_with_the_whole_deadline() {
 }
 
 #[tokio::test]
-async fn a_host_that_fails_or_is_dropped_deletes_its_anchor() {
+async fn host_makes_one_call_whether_it_succeeds_or_fails() {
     let nodes = fake::start(1).await;
     let (client, node) = (connect(&nodes).await, &nodes[0]);
     let host = || client.host(Vec::new(), Axes::OpenGl, v1::RigidTransform::default(), anchor());
-    let received = async |count| {
-        while node.received_count() < count {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    node.script([Answer::Succeed, Answer::Succeed, fail(Reason::FeatureMapTooLarge)]);
+    assert_eq!(host().await.unwrap().anchor, anchor());
+    node.script([fail(Reason::FeatureMapTooLarge)]);
     assert_eq!(host().await.unwrap_err().reason(), Some(Reason::FeatureMapTooLarge));
-    assert_eq!(node.received.lock()[3], "delete");
-
-    node.script([Answer::Succeed, Answer::Succeed, Answer::Hang]);
-    tokio::select! {
-        ended = host() => panic!("{ended:?}"),
-        () = received(7) => {}
-    }
-    tokio::time::timeout(Duration::from_secs(60), received(8)).await.unwrap();
-    assert_eq!(node.received.lock()[7], "delete");
+    assert_eq!(*node.received.lock(), ["host", "host"]);
 }

@@ -24,7 +24,7 @@ fn frame_at(pose: Isometry3<f64>) -> v1::Observation {
     }
 }
 
-/// The frames of the second minute: small ones, large ones, and their bytes.
+/// The frames of the second minute: small ones, large ones, and their pixels.
 async fn second_minute(pose_at: impl Fn(f64) -> Isometry3<f64>) -> (usize, usize, usize) {
     let nodes = fake::start(1).await;
     let mut resolver = resolver(&nodes).await;
@@ -37,7 +37,7 @@ async fn second_minute(pose_at: impl Fn(f64) -> Isometry3<f64>) -> (usize, usize
         assert!(resolver.add_at(frame, time).await.unwrap().is_none());
     }
     let sizes = Vec::from_iter(nodes[0].received.lock().iter().map(|it| it.parse().unwrap()));
-    let large = sizes.iter().filter(|bytes| 40_000 < **bytes).count();
+    let large = sizes.iter().filter(|pixels| 400 * 100 <= **pixels).count();
     (sizes.len() - large, large, sizes.iter().sum::<usize>())
 }
 
@@ -45,9 +45,9 @@ async fn second_minute(pose_at: impl Fn(f64) -> Isometry3<f64>) -> (usize, usize
 async fn a_resolver_that_finds_nothing_backs_off() {
     let walk = |seconds: f64| Isometry3::translation(1.2 * seconds, 0.0, 0.0);
     let turn = |seconds: f64| Isometry3::rotation(Vector3::y() * seconds);
-    let (small, large, bytes) = second_minute(walk).await;
+    let (small, large, pixels) = second_minute(walk).await;
     assert!(small == 60 && (7..=10).contains(&large), "{small} {large}");
-    assert!(bytes < 60 * 35_000, "{bytes}");
+    assert!(pixels < 60 * 35_000, "{pixels}");
     let (small, large, _) = second_minute(|seconds| walk(seconds) * turn(seconds)).await;
     assert!(small <= 60 && large <= 10, "{small} {large}");
     let (small, large, _) = second_minute(|seconds| walk((seconds - 60.0).max(0.0))).await;
