@@ -8,7 +8,7 @@
 //! | `increments/BASE/accounts/SHA256.pb` | `anchorhold.admin.v1.BackupAccounts` |
 //!
 //! Invariants: an increment names the checksum of its parent, and the head that of the newest one, so the
-//! loss of any of them shows. None of this is below `backups/`, where release 0.1.0 would misread it.
+//! loss of any of them shows. None of this is below `backups/`.
 //!
 //! Not here: finding the chains of a location (`inventory`), writing one (`follow`).
 

@@ -5,9 +5,7 @@ use std::time::Duration;
 use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
 use anchorhold_model::{Key, Timestamp};
 use anchorhold_proto::convert::{key_from_wire, time_from_wire};
-use anchorhold_proto::limits::{
-    BACKUP_FORMAT_2, BACKUP_FORMAT_3, FEATURE_FORMAT_4, FEATURE_FORMAT_5,
-};
+use anchorhold_proto::limits::FEATURE_FORMAT_9;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tonic::Code;
@@ -22,6 +20,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(crate) const STALE_CATALOG: &str =
     "warning: the catalog has no quorum; accounts and keys are backed up as one node last saw them";
 
+const TOO_OLD: &str = "backups and restores need a cluster that is finalized at release 0.8.0 or \
+    later: use the `anchorhold` of the cluster's own release, or upgrade the cluster first";
+
 /// A cluster's catalog at one time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cluster {
@@ -32,8 +33,6 @@ pub(crate) struct Cluster {
     pub(crate) is_stale: bool,
     /// Before it was read.
     pub(crate) time: Timestamp,
-    /// The backup format that its accounts and anchors need.
-    pub(crate) format: u32,
     pub(crate) regions: Vec<admin_v1::BackupRegion>,
     /// By number.
     pub(crate) accounts: Vec<ClusterAccount>,
@@ -77,11 +76,11 @@ impl Cluster {
     async fn list(admin: &AdminClient, epoch: u32, is_stale: bool) -> Result<Self, BackupError> {
         let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await;
         let features = info.map_err(failed("list the accounts"))?.features;
-        let formats = [(FEATURE_FORMAT_5, BACKUP_FORMAT_3), (FEATURE_FORMAT_4, BACKUP_FORMAT_2)];
-        let newest =
-            formats.into_iter().find(|(feature, _)| features.iter().any(|it| it == feature));
-        let format = newest.map_or(crate::manifest::FORMAT_1, |(_, format)| format);
-        let mut cluster = Self { epoch, is_stale, format, ..Self::default() };
+        // An older cluster would leave parts of accounts and anchors out of a backup, or drop them in a restore.
+        if !features.iter().any(|it| it == FEATURE_FORMAT_9) {
+            return Err(BackupError::Conflict(TOO_OLD.to_owned()));
+        }
+        let mut cluster = Self { epoch, is_stale, ..Self::default() };
         loop {
             let after_number = cluster.accounts.last().map_or(0, |last| last.account.number);
             let request = admin_v1::ListBackupAccountsRequest {

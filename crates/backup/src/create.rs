@@ -90,7 +90,6 @@ pub(crate) async fn create_as(
     if cluster.is_stale {
         observer(Event::Note(STALE_CATALOG.to_owned()));
     }
-    let location = &location.with_format(cluster.format);
     let (mut accounts, mut left_out) = choose_accounts(&cluster, options)?;
     source::warn_of_other_writer(location, &cluster.id, observer).await;
     let (name, header, mut shards) = begin(creator, location, &cluster, options, observer).await?;

@@ -100,7 +100,7 @@ struct Follower<'a> {
 /// accounts that the location holds, or else takes one.
 ///
 /// # Errors
-/// Only at the start: if the cluster is not finalized, refuses the key or lacks the account, or the location
+/// Only at the start: if the cluster is too old, refuses the key or lacks the account, or the location
 /// cannot be read. Later failures are reported to the observer.
 pub async fn follow(
     admin: &AdminClient,

@@ -46,7 +46,7 @@ pub use prune::{Keep, PruneOptions, Pruned, prune};
 pub use range::ids_in_ranges;
 pub use restore::{
     AccountReport, Counts, Existing, Fate, MissingMaps, Omissions, RestoreOptions, Restored,
-    restore, restore_with,
+    restore,
 };
 pub use source::find_cluster;
 pub use verify::{Selection, verify};

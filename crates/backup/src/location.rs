@@ -31,8 +31,6 @@ pub struct Location {
     retries: Retries,
     /// Files that [`Self::read_checked`] finds before those of the store.
     scratch: Option<Scratch>,
-    /// The backup format of what is written through this handle.
-    pub(crate) format: u32,
     /// If set, an inventory through this handle holds only the chains of the cluster with this id.
     pub(crate) only_cluster: Option<String>,
     /// Bytes of feature maps that were read.
@@ -87,7 +85,6 @@ impl Location {
             store: store.into(),
             retries,
             scratch: None,
-            format: crate::manifest::FORMAT_1,
             only_cluster: None,
             #[cfg(test)]
             map_bytes_read: Arc::default(),
@@ -124,16 +121,10 @@ impl Location {
             store,
             retries: self.retries.clone(),
             scratch,
-            format: self.format,
             only_cluster: None,
             #[cfg(test)]
             map_bytes_read: Arc::clone(&self.map_bytes_read),
         }
-    }
-
-    /// The same place, for a backup of this format.
-    pub(crate) fn with_format(&self, format: u32) -> Self {
-        Self { format, ..self.with_scratch(None) }
     }
 
     pub(crate) async fn write(&self, path: &str, content: Bytes) -> Result<(), BackupError> {

@@ -13,7 +13,7 @@
 //!
 //! The module `chain` has the files that `follow` adds, and `latest` one that names the last point.
 //!
-//! A JSON file is `{"format": 1, "sha256": …, "content": …}`, with the checksum of the content's text.
+//! A JSON file is `{"format": 3, "sha256": …, "content": …}`, with the checksum of the content's text.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -29,11 +29,9 @@ use sha2::Digest as _;
 
 use crate::{BackupError, Location};
 
-/// The newest format; all earlier ones are read too. Raise it when an older release would drop a part of a
-/// backup, such as a new field of an anchor or an account.
+/// The format that is written; all earlier ones are read too. Raise it when an older release would drop a part
+/// of a backup, such as a new field of an anchor or an account.
 pub const FORMAT: u64 = BACKUP_FORMAT_3 as u64;
-/// The format of a cluster that can have no restricted anchors, which release 0.2.0 restores.
-pub(crate) const FORMAT_1: u32 = 1;
 
 pub(crate) const BACKUPS: &str = "backups";
 pub(crate) const MAPS: &str = "maps";
@@ -251,7 +249,7 @@ pub(crate) async fn write_json(
     path: &str,
     content: &impl Serialize,
 ) -> Result<(), BackupError> {
-    location.write(path, encode(location.format, path, content)?).await
+    location.write(path, encode(path, content)?).await
 }
 
 /// As [`write_json`], unless the file exists. Returns whether it has this content now.
@@ -260,10 +258,10 @@ pub(crate) async fn write_new_json(
     path: &str,
     content: &impl Serialize,
 ) -> Result<bool, BackupError> {
-    location.write_new(path, encode(location.format, path, content)?).await
+    location.write_new(path, encode(path, content)?).await
 }
 
-fn encode(format: u32, path: &str, content: &impl Serialize) -> Result<Bytes, BackupError> {
+fn encode(path: &str, content: &impl Serialize) -> Result<Bytes, BackupError> {
     let content = serde_json::to_string_pretty(content).map_err(|error| BackupError::Storage {
         action: "encode",
         path: path.to_owned(),
@@ -271,7 +269,7 @@ fn encode(format: u32, path: &str, content: &impl Serialize) -> Result<Bytes, Ba
     })?;
     let sha256 = String::from(Sha256::of(content.as_bytes()));
     let text =
-        format!("{{\"format\": {format}, \"sha256\": \"{sha256}\", \"content\": {content}}}\n");
+        format!("{{\"format\": {FORMAT}, \"sha256\": \"{sha256}\", \"content\": {content}}}\n");
     Ok(Bytes::from(text))
 }
 

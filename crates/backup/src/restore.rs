@@ -168,27 +168,13 @@ pub struct Counts {
     pub differences: BTreeMap<String, Fate>,
 }
 
-/// Restores a backup. After an error, accounts that it has created refuse their keys until it is run
-/// again.
+/// Restores a backup, and also returns what could not be brought back. After an error, accounts that it
+/// has created refuse their keys until it is run again.
 ///
 /// # Errors
 /// [`BackupError::Damaged`], [`BackupError::Conflict`] and [`BackupError::NotFound`] before anything is
 /// written; at any time, what the cluster or the location fails with.
 pub async fn restore(
-    admin: &AdminClient,
-    location: &Location,
-    backup: &Backup,
-    options: &RestoreOptions,
-    observer: Observer<'_>,
-) -> Result<Restored, BackupError> {
-    Ok(restore_with(admin, location, backup, options, MissingMaps::Refuse, observer).await?.0)
-}
-
-/// As [`restore()`], and also returns what could not be brought back.
-///
-/// # Errors
-/// As [`restore()`].
-pub async fn restore_with(
     admin: &AdminClient,
     location: &Location,
     backup: &Backup,

@@ -148,7 +148,16 @@ async fn the_newest_backup_is_finished_whatever_its_name_and_a_later_format_is_r
 
     let file = directory.path().join(path);
     let text = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(&file, text.replace("\"format\": 1", "\"format\": 4")).unwrap();
+    assert!(text.starts_with("{\"format\": 3,"), "{text}");
+    let set_format = |format: u32| {
+        let stamp = format!("\"format\": {format}");
+        std::fs::write(&file, text.replace("\"format\": 3", &stamp)).unwrap();
+    };
+    for earlier in [1, 2] {
+        set_format(earlier);
+        assert_eq!(verify_newest(&location).await.unwrap(), finished);
+    }
+    set_format(4);
     let refused = verify_newest(&location).await;
     assert!(matches!(refused, Err(BackupError::UnknownFormat { found: 4, .. })), "{refused:?}");
 }

@@ -242,20 +242,8 @@ impl Download {
     /// Takes in a node's refusal of the next call. Returns whether to go on; otherwise the SDK reports it.
     pub fn refused(&mut self, cache: &mut Cache, reason: Reason, now: Timestamp) -> bool {
         match self.calls.pop_front() {
-            // A node of 0.4.0 refuses the filter by map in JSON.
-            Some(Call::Locate(mut request)) if reason == Reason::FieldInvalid => {
-                let format = &mut request.filter.get_or_insert_default().feature_map_format;
-                let is_retried = !std::mem::take(format).is_empty();
-                self.calls.extend(is_retried.then_some(Call::Locate(request)));
-                is_retried
-            }
-            // Release 0.3.0 lists nothing for a token for known ids, and a scope may end within the radius.
-            Some(Call::ListAnchors(request))
-                if GONE.contains(&reason)
-                    || reason == Reason::PermissionDenied
-                    || reason == Reason::NotFinalized
-                        && request.filter.as_ref().is_none_or(|it| it.expression.is_empty()) =>
-            {
+            // A scope may end within the radius.
+            Some(Call::ListAnchors(request)) if GONE.contains(&reason) => {
                 self.end_listing(cache, &request, now);
                 self.plan(cache, now);
                 true

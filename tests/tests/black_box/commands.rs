@@ -5,6 +5,7 @@ mod housekeeping;
 mod backup;
 mod links;
 mod localize;
+mod old_nodes;
 mod privacy;
 mod queries;
 mod search;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anchorhold_client::{AdminClient, ClientError, Reason, admin_v1};
 use anchorhold_model::KeyRange;
 use anchorhold_proto::convert::{key_from_wire, range_to_wire};
+use anchorhold_proto::limits::BACKUP_FORMAT_3;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use prost::Message as _;
@@ -102,7 +103,7 @@ impl Copier<'_> {
         after: Option<admin_v1::ShardPosition>,
         tally: &mut Tally,
     ) -> Result<Layer, BackupError> {
-        let (wire, cursor, format) = (range_to_wire(&range), Bytes::new(), self.location.format);
+        let (wire, cursor, format) = (range_to_wire(&range), Bytes::new(), BACKUP_FORMAT_3);
         let mut request = admin_v1::ReadShardRequest {
             start: wire.start,
             end: wire.end,

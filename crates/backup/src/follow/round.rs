@@ -72,7 +72,7 @@ impl Writer {
         scope: &CreateOptions,
         observer: &(dyn Fn(FollowEvent) + Sync),
     ) -> Result<(), BackupError> {
-        let (began, location) = (Instant::now(), &location.with_format(cluster.format));
+        let began = Instant::now();
         // Without accounts the round still records that they were deleted.
         let mut accounts = choose_accounts(cluster, scope).map(|it| it.0).unwrap_or_default();
         accounts.retain(|one| !self.is_outdated(cluster, one));

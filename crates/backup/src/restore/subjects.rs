@@ -10,9 +10,8 @@ use std::collections::BTreeMap;
 
 use anchorhold_client::admin_v1::BackupAccount;
 use anchorhold_proto::convert::SubjectRecords;
-use anchorhold_proto::limits::BACKUP_FORMAT_3;
 
-use super::plan::{Planned, Target};
+use super::plan::Planned;
 use crate::chain::{self, AccountsFile, Chain, Increment, Period};
 use crate::cluster::Cluster;
 use crate::inventory::Inventory;
@@ -58,17 +57,7 @@ pub(super) async fn gather(
         if let Some(present) = present.get(&one.account.number) {
             one.subjects.merge(records_of(present)?.erasures);
         }
-        let mut kept = &one.subjects;
-        let none = SubjectRecords::default();
-        if cluster.format < BACKUP_FORMAT_3 && one.target != Target::InUse && !kept.is_empty() {
-            let name = &one.account.name;
-            observer(Event::Note(format!(
-                "warning: the account {name} loses its blocks and its records of erasures, because \
-                 the cluster is not finalized for release 0.4.0"
-            )));
-            kept = &none;
-        }
-        kept.write_to(&mut one.account);
+        one.subjects.write_to(&mut one.account);
     }
     Ok(())
 }

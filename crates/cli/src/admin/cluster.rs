@@ -240,7 +240,7 @@ pub(crate) async fn cluster(args: ClusterArgs) -> anyhow::Result<()> {
     };
     let request = admin_v1::GetClusterStatusRequest {};
     let status = context.admin()?.get_cluster_status(request).await?;
-    let found = findings::of_status(&status);
+    let found = status.findings.clone();
     let view = StatusView::from(status);
     output::print(context.output, &view, || view.table())?;
     if check && view.health != "healthy" {
@@ -470,7 +470,7 @@ impl From<admin_v1::GetClusterStatusResponse> for StatusView {
         };
         Self {
             health,
-            findings: findings::views(&findings::of_status(&status)),
+            findings: findings::views(&status.findings),
             cluster_id: status.cluster_id,
             cluster_epoch: status.cluster_epoch,
             finalized: status.finalized,

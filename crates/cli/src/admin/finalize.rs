@@ -4,9 +4,9 @@ use anchorhold_client::admin_v1;
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::{Context, output};
 use anchorhold_model::NodeId;
+use anchorhold_server::VERSION;
 use anchorhold_server::data_format::DATA_FORMAT;
 use serde::Serialize;
-use tonic::Code;
 
 #[derive(Serialize)]
 struct FinalizedView {
@@ -22,19 +22,10 @@ struct FinalizedView {
 /// [`Exit::Conflict`] if a node is silent or runs an earlier release, and as the cluster says.
 pub(crate) async fn run(context: &Context) -> anyhow::Result<()> {
     let admin = context.admin()?;
-    let reply = match admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await {
-        Err(error) if error.code() == Code::Unimplemented => {
-            let nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes;
-            return Err(asked_an_old_node(&nodes, &["0.1."]).into());
-        }
-        reply => reply?,
-    };
-    // A node of 0.2.0 answers for its own format, which is all there is to do only among its like.
+    let reply = admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await?;
+    // A node of the previous release answers for its own format, even while other nodes are upgraded.
     if reply.data_format < DATA_FORMAT {
-        let nodes = admin.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes;
-        if members(&nodes).any(|node| !node.version.starts_with("0.2.")) {
-            return Err(asked_an_old_node(&nodes, &["0.1.", "0.2."]).into());
-        }
+        check_no_node_is_upgraded(&admin.list_nodes(admin_v1::ListNodesRequest {}).await?.nodes)?;
     }
     let view = FinalizedView {
         finalized: true,
@@ -54,20 +45,36 @@ pub(crate) async fn run(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn members(nodes: &[admin_v1::Node]) -> impl Iterator<Item = &admin_v1::Node> {
-    nodes.iter().filter(|node| node.state() != admin_v1::NodeState::Removed)
-}
-
-/// An earlier release cannot name the nodes to upgrade, but it lists their versions.
-fn asked_an_old_node(nodes: &[admin_v1::Node], old_versions: &[&str]) -> Failure {
-    let old =
-        members(nodes).filter(|node| old_versions.iter().any(|it| node.version.starts_with(it)));
-    let old: Vec<u64> = old.map(|node| node.node_id).collect();
+fn check_no_node_is_upgraded(nodes: &[admin_v1::Node]) -> Result<(), Failure> {
+    let members = nodes.iter().filter(|node| node.state() != admin_v1::NodeState::Removed);
+    let (upgraded, old): (Vec<_>, Vec<_>) = members.partition(|node| node.version == VERSION);
+    if upgraded.is_empty() {
+        return Ok(());
+    }
+    let old = Vec::from_iter(old.iter().map(|node| node.node_id));
     let who = if old.is_empty() { "the node that was asked".to_owned() } else { names(&old) };
     let problem = format!("the cluster is not finalized: an earlier release runs on {who}");
-    Failure::new(Exit::Conflict, problem, "upgrade all nodes, then run this command again")
+    Err(Failure::new(Exit::Conflict, problem, "upgrade all nodes, then run this command again"))
 }
 
 fn names(node_ids: &[u64]) -> String {
     node_ids.iter().map(|id| NodeId(*id).to_string()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_answer_of_the_previous_release_counts_only_while_no_node_is_upgraded() {
+        let node = |node_id, version: &str| admin_v1::Node {
+            node_id,
+            version: version.to_owned(),
+            ..Default::default()
+        };
+        assert!(check_no_node_is_upgraded(&[node(1, "0.8.0"), node(2, "0.8.0")]).is_ok());
+        let refused = check_no_node_is_upgraded(&[node(1, VERSION), node(2, "0.8.0")]).unwrap_err();
+        let expected = format!("an earlier release runs on {}", NodeId(2));
+        assert!(refused.to_string().contains(&expected), "{refused}");
+    }
 }

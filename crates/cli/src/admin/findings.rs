@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anchorhold_client::{AdminClient, admin_v1};
 use anchorhold_commands::context::output;
-use anchorhold_server::report::finding::{Code, Finding, from_sentences, is_problem};
+use anchorhold_server::report::finding::{Code, Finding, is_problem};
 use serde::Serialize;
 
 /// A finding in JSON.
@@ -61,19 +61,11 @@ pub(super) fn tell<'a>(findings: impl Iterator<Item = &'a FindingView>) {
     }
 }
 
-/// The findings of a status, also of one from a release that sends only sentences.
-pub(super) fn of_status(status: &admin_v1::GetClusterStatusResponse) -> Vec<Finding> {
-    match status.findings.is_empty() {
-        true => from_sentences(&status.problems, &status.notices),
-        false => status.findings.clone(),
-    }
-}
-
 /// The findings of one kind, for a command that has succeeded already. There are none if the status
 /// cannot be read.
 pub(super) async fn fetch(admin: &AdminClient, code: Code) -> Vec<Finding> {
     let status = admin.get_cluster_status(admin_v1::GetClusterStatusRequest {}).await;
-    let all = status.map(|status| of_status(&status)).unwrap_or_default();
+    let all = status.map(|status| status.findings).unwrap_or_default();
     all.into_iter().filter(|finding| finding.code() == code).collect()
 }
 

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anchorhold_client::{AdminClient, admin_v1};
-use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::{Context, output};
-use anchorhold_proto::limits::{FEATURE_FORMAT_5, FEATURE_FORMAT_7};
 use anchorhold_server::report::finding::Code;
 use anyhow::Context as _;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum as _};
@@ -73,7 +71,7 @@ pub(super) struct SetArgs {
     #[arg(long)]
     allow_bound_tokens: bool,
     /// Reject tokens that are bound to a key. Without either flag a trusted issuer keeps its rule, and a new
-    /// one of a finalized cluster rejects them
+    /// one rejects them
     #[arg(long, conflicts_with = "allow_bound_tokens")]
     reject_bound_tokens: bool,
     /// URL of the issuer's signing keys [default: from its discovery document]
@@ -163,33 +161,7 @@ fn role_mapping(text: &str) -> Result<admin_v1::RoleMapping, &'static str> {
     Ok(admin_v1::RoleMapping { value: value.to_owned(), role: role.to_wire() })
 }
 
-async fn has_format_3(admin: &AdminClient) -> anyhow::Result<bool> {
-    let status = admin.get_cluster_status(admin_v1::GetClusterStatusRequest::default()).await?;
-    // Release 0.2.0 does not name its format.
-    Ok(status.finalized || 3 <= status.data_format)
-}
-
-fn not_finalized(flag: &str) -> anyhow::Error {
-    let next = "upgrade all nodes, and run `anchorhold cluster finalize`";
-    Failure::new(Exit::Conflict, format!("{flag} needs a finalized cluster"), next).into()
-}
-
-async fn require_feature(admin: &AdminClient, feature: &str, flag: &str) -> anyhow::Result<()> {
-    let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await?;
-    if info.features.iter().any(|it| it == feature) { Ok(()) } else { Err(not_finalized(flag)) }
-}
-
 async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::Result<()> {
-    // A node of release 0.1.0 would store the issuer without its map.
-    if !args.role_map.is_empty() && !has_format_3(admin).await? {
-        return Err(not_finalized("--role-map"));
-    }
-    if args.known_ids {
-        require_feature(admin, FEATURE_FORMAT_5, "--known-ids").await?;
-    }
-    if args.reject_bound_tokens {
-        require_feature(admin, FEATURE_FORMAT_7, "--reject-bound-tokens").await?;
-    }
     let ca_pem = args.issuer_ca_file.map(|path| {
         let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
         bytes.map(|bytes| anchorhold_tls::pem_text(&bytes))

@@ -187,7 +187,7 @@ async fn pin(context: &Context, region: &str, yes: bool) -> anyhow::Result<()> {
             status.accounts
         );
         confirm_on_terminal(&warning, region).await?;
-        // Scripts of earlier releases pass no `--yes`, and must keep working.
+        // The docs let a script pin without `--yes`.
         if !std::io::stdin().is_terminal() {
             tell("warning: pinning without confirmation, as there is no terminal; pass --yes");
         }

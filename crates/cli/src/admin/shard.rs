@@ -6,15 +6,11 @@ use anchorhold_commands::context::output::{self, bytes, thousands};
 use anchorhold_commands::context::{ClientArgs, Context};
 use anchorhold_model::{Key, NodeId, ReplicaId, ShardId};
 use anchorhold_proto::text::to_hex;
-use anchorhold_server::report::finding::from_sentences;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::admin::findings::{self, FindingView};
 use crate::admin::placement::{self, OperatorView, RefusalView};
-
-const QUORUM_LOST: &str = "quorum lost: restart the nodes that are down on their data directories, \
-    or restore the network";
 
 /// `anchorhold shard`.
 #[derive(Args, Debug)]
@@ -245,7 +241,7 @@ async fn show(context: &Context, shard: &str) -> anyhow::Result<()> {
 }
 
 impl From<admin_v1::Shard> for ShardView {
-    fn from(mut shard: admin_v1::Shard) -> Self {
+    fn from(shard: admin_v1::Shard) -> Self {
         let range = shard.range.unwrap_or_default();
         let epoch = shard.epoch.unwrap_or_default();
         let replicas = shard.replicas.into_iter().map(|replica| ReplicaView {
@@ -266,10 +262,6 @@ impl From<admin_v1::Shard> for ShardView {
             (false, _, true) => "degraded",
             (false, _, false) => "ok",
         };
-        // A node of release 0.6.0 sends no findings.
-        if shard.quorum_lost && shard.findings.is_empty() {
-            shard.findings = from_sentences(&[QUORUM_LOST.to_owned()], &[]);
-        }
         Self {
             state,
             findings: findings::views(&shard.findings),

@@ -16,7 +16,6 @@ use anchorhold_commands::context::{ClientArgs, Context, seconds};
 use anchorhold_model::NodeId;
 use clap::Args;
 use futures::future::{Either, join_all, select};
-use tonic::Code;
 
 use self::view::TopView;
 
@@ -110,9 +109,6 @@ async fn ask_for(
     match client.get_call_stats(admin_v1::GetCallStatsRequest { node_id: node.node_id }).await {
         Ok(stats) if stats.node_id == node.node_id => Ok(stats),
         Ok(stats) => Err(format!("{} answers at its address", NodeId(stats.node_id))),
-        Err(error) if error.code() == Code::Unimplemented => {
-            Err("its release does not count calls".to_owned())
-        }
         Err(error) => Err(error.to_string()),
     }
 }

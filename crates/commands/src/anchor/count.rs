@@ -1,11 +1,11 @@
 //! `anchorhold anchor count`: in all, or in groups.
 
-use anchorhold_client::{Client, v1};
+use anchorhold_client::{Client, Reason, v1};
 use clap::Args;
 use serde::Serialize;
 
 use super::query::ReadLevel;
-use super::selection::{Selection, needs_plain_listing, tally};
+use super::selection::{Selection, tally};
 use crate::context::{Context, output};
 
 #[derive(Args, Debug)]
@@ -67,7 +67,10 @@ pub(super) async fn run(context: &Context, args: CountArgs) -> anyhow::Result<()
 /// How many anchors a listing has.
 pub(super) async fn total(client: &Client, listing: v1::ListAnchorsRequest) -> anyhow::Result<u64> {
     match client.count_all(request_of(listing.clone())).await {
-        Err(error) if needs_plain_listing(&error) => Ok(tally(client, listing).await?.0),
+        // A token for known ids cannot count, but it can list what is linked to an anchor.
+        Err(error) if error.reason() == Some(Reason::PermissionDenied) => {
+            Ok(tally(client, listing).await?.0)
+        }
         counted => Ok(counted?.count),
     }
 }

@@ -110,7 +110,7 @@ pub(super) async fn run(context: &Context, args: RemoveArgs) -> anyhow::Result<(
     Ok(())
 }
 
-pub(super) async fn by_filter(
+async fn by_filter(
     client: &Client,
     request: v1::ListAnchorsRequest,
     result: &mut Filtered,
@@ -136,12 +136,12 @@ pub(super) async fn by_filter(
     Ok(())
 }
 
-/// Refuses the page of a node that has ignored the expression. The client asks for the cluster's format
-/// first, but an endpoint may lead to an older node by the time of the listing.
+/// Refuses the page of a node that has ignored the expression. A node that is too old for this command
+/// lists every anchor instead.
 fn check_matches(expression: &Expression, page: &[v1::Anchor]) -> anyhow::Result<()> {
     for anchor in page {
         let matches = expression.holds(&anchor_from_wire(anchor.clone())?);
-        anyhow::ensure!(matches, "a node has ignored --where, as release 0.6.0 does");
+        anyhow::ensure!(matches, "a node has ignored --where: it must run 0.8.0 or later");
     }
     Ok(())
 }

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use anchorhold_client::{Client, ClientError, Reason, v1};
+use anchorhold_client::{Client, v1};
 use clap::Args;
 use tokio::time::Instant;
-use tonic::Code;
 
 use super::query::{DistanceArgs, FilterArgs, Point, ReadLevel, Rectangle};
 use super::record::AnchorRecord;
@@ -73,13 +72,6 @@ impl Selection {
 pub(super) fn is_everything(request: &v1::ListAnchorsRequest) -> bool {
     let has_area = request.region.is_some() || request.space.is_some();
     !has_area && request.filter.as_ref().is_none_or(|filter| *filter == v1::Filter::default())
-}
-
-/// Whether a plain listing may succeed where a count or an expression has failed: in a cluster that is
-/// not finalized, behind a proxy that knows only the older methods, or with a token for known ids.
-pub(crate) fn needs_plain_listing(error: &ClientError) -> bool {
-    error.reason() == Some(Reason::NotFinalized)
-        || matches!(error.code(), Code::Unimplemented | Code::PermissionDenied)
 }
 
 /// The first anchors of a listing.

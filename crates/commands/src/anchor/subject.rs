@@ -10,7 +10,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use super::remove::{BATCH_DEADLINE, Filtered, by_filter};
+use super::remove::{BATCH_DEADLINE, Filtered};
 use super::selection::tally;
 use crate::context::confirm::confirm;
 use crate::context::output::{self, Format, counted, tell};
@@ -115,7 +115,7 @@ pub(crate) async fn run(args: SubjectArgs) -> anyhow::Result<()> {
             return output::print_data(context.output, &serde_json::json!({"recorded": false}));
         }
     };
-    let blocked_until = block(&context.client().await?, subject, Some(duration)).await?;
+    let blocked_until = block(&context.client().await?, subject, duration).await?;
     output::print_data(context.output, &Blocked { blocked_until })
 }
 
@@ -123,9 +123,9 @@ pub(crate) async fn run(args: SubjectArgs) -> anyhow::Result<()> {
 async fn block(
     client: &Client,
     Subject { name: subject }: Subject,
-    duration: Option<Duration>,
+    duration: Duration,
 ) -> anyhow::Result<Option<String>> {
-    let duration = duration.map(duration_to_wire);
+    let duration = Some(duration_to_wire(duration));
     let request = v1::BlockSubjectRequest { subject, duration, ..Default::default() };
     let until = client.block_subject(request).await?.expire_time.map(|time| time.to_string());
     tell(
@@ -141,7 +141,7 @@ async fn erase(context: &Context, args: EraseArgs) -> anyhow::Result<()> {
     let filter = Some(v1::Filter { creator: args.subject.name.clone(), ..Default::default() });
     let request = v1::ListAnchorsRequest { filter, page_size: PAGE_SIZE_MAX, ..Default::default() };
     let client = context.client().await?;
-    let (matched, first_anchors) = tally(&client, request.clone()).await?;
+    let (matched, first_anchors) = tally(&client, request).await?;
     let mut erased = Erased { removed: Filtered::default(), blocked_until: None, recorded: false };
     (erased.removed.dry_run, erased.removed.matched) = (args.dry_run, matched);
     if args.dry_run {
@@ -160,14 +160,6 @@ async fn erase(context: &Context, args: EraseArgs) -> anyhow::Result<()> {
     let client = client.with_deadline(BATCH_DEADLINE);
     let mut problem = "not all anchors are removed; run it again to continue";
     let outcome = match erase_and_record(&client, &args.subject.name, &mut erased).await {
-        Err(error) if lacks_method(&error) => {
-            tell(
-                "warning: the cluster is not finalized for release 0.4.0, so a restore brings these \
-                 anchors back, and expired ones stay for 24 hours; erase again once it is",
-            );
-            erased.blocked_until = block(&client, args.subject, None).await?;
-            delete_listed(&client, request, &mut erased.removed).await
-        }
         Err(error) if error.reason() == Some(Reason::ErasureNotCopied) => {
             (erased.recorded, problem) = (true, "the erasure may not outlast a failover");
             Err(error.into())
@@ -206,26 +198,9 @@ async fn erase_and_record(
     }
 }
 
-/// Whether a node is of an earlier release, or its cluster is not finalized.
-fn lacks_method(error: &ClientError) -> bool {
-    error.reason() == Some(Reason::NotFinalized) || error.code() == tonic::Code::Unimplemented
-}
-
 /// Whether a call that failed may have deleted some anchors.
 fn is_partial(error: &ClientError) -> bool {
     error.reason().is_none_or(|reason| reason.is_transient() || reason == Reason::CommitUnknown)
-}
-
-/// Until a pass finds nothing: an anchor that changes during one stays, and writes may have been in flight.
-async fn delete_listed(
-    client: &Client,
-    request: v1::ListAnchorsRequest,
-    removed: &mut Filtered,
-) -> anyhow::Result<()> {
-    while tally(client, request.clone()).await?.0 != 0 {
-        by_filter(client, request.clone(), removed).await?;
-    }
-    Ok(())
 }
 
 async fn list(context: &Context, subject: String) -> anyhow::Result<()> {

@@ -156,8 +156,7 @@ pub fn next_move(error: &anyhow::Error) -> Option<&'static str> {
              `anchorhold cluster status` shows all that are missing",
         );
     }
-    // A node of release 0.1.0 takes a search by radio ids for one without a criterion.
-    if call.code() == Code::Unimplemented || call.message().contains("criterion: must be set") {
+    if call.code() == Code::Unimplemented {
         return Some(
             "a node of an earlier release lacks this feature: upgrade all nodes, then run \
              `anchorhold cluster finalize`",
@@ -242,13 +241,9 @@ mod tests {
 
     #[test]
     fn a_feature_that_an_earlier_release_lacks_points_to_the_upgrade() {
-        let old = [(Code::Unimplemented, ""), (Code::InvalidArgument, "criterion: must be set")];
-        for (code, message) in old {
-            let item =
-                ItemError { code: code as i32, message: message.into(), ..Default::default() };
-            let error = anyhow::Error::new(ClientError::from(&item));
-            assert!(next_move(&error).unwrap().contains("cluster finalize"));
-        }
+        let item = ItemError { code: Code::Unimplemented as i32, ..Default::default() };
+        let error = anyhow::Error::new(ClientError::from(&item));
+        assert!(next_move(&error).unwrap().contains("cluster finalize"));
     }
 
     #[test]

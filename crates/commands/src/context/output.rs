@@ -109,8 +109,6 @@ pub fn tell_unconfirmed(response: Result<v1::ConfirmAccessResponse, ClientError>
                 nodes.join(", ")
             ));
         }
-        // The node is of an earlier release.
-        Err(error) if error.code() == tonic::Code::Unimplemented => {}
         Err(error) => tell(&format!("warning: done, but the nodes have not confirmed it: {error}")),
     }
 }

@@ -252,7 +252,7 @@ impl RestoreArgs {
         }
         let maps = if self.allow_missing_maps { MissingMaps::Allow } else { MissingMaps::Refuse };
         let restored =
-            anchorhold_backup::restore_with(&admin, location, backup, &options, maps, &show).await;
+            anchorhold_backup::restore(&admin, location, backup, &options, maps, &show).await;
         let next =
             "run the command again to resume; accounts that it has created are closed until then";
         let restored = display.finish(restored, next)?;

@@ -5,7 +5,7 @@ use std::io::{BufWriter, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anchorhold_client::{AnchorPages, Client, ClientError, Reason, v1};
+use anchorhold_client::{Client, Reason, v1};
 use anchorhold_files::{AnchorRecord, FileFormat, Writer, counted, is_gzip};
 use anchorhold_proto::query::Expression;
 use anyhow::{Context as _, bail};
@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tonic::Code;
 
 use crate::anchor::query::ReadLevel;
-use crate::anchor::selection::{Selection, needs_plain_listing};
+use crate::anchor::selection::Selection;
 use crate::context::duration::Moment;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, Format, tell};
@@ -186,7 +186,9 @@ async fn write(
     format: FileFormat,
     out: &mut (dyn Write + Send),
 ) -> anyhow::Result<Written> {
-    let (mut pages, mut page) = first_page(client, request, args.changed_since).await?;
+    let narrowed = args.changed_since.and_then(|since| only_changed(request.clone(), since));
+    let mut pages = client.list_all(narrowed.unwrap_or(request));
+    let mut page = pages.next_page().await?;
     let mut out = BufWriter::new(out);
     let mut file = Writer::begin(format, &mut out)?;
     let (mut with_map, mut with_lost_map) = (0, 0);
@@ -206,25 +208,6 @@ async fn write(
         }
         page = pages.next_page().await?;
     }
-}
-
-/// Begins the listing. If the cluster can, it leaves out what has not changed since a time.
-async fn first_page(
-    client: &Client,
-    request: v1::ListAnchorsRequest,
-    since: Option<Timestamp>,
-) -> Result<(AnchorPages, Vec<v1::Anchor>), ClientError> {
-    let begin = |request| async {
-        let mut pages = client.list_all(request);
-        pages.next_page().await.map(|page| (pages, page))
-    };
-    if let Some(narrowed) = since.and_then(|since| only_changed(request.clone(), since)) {
-        match begin(narrowed).await {
-            Err(error) if needs_plain_listing(&error) => {}
-            begun => return begun,
-        }
-    }
-    begin(request).await
 }
 
 /// Adds the time to a listing's expression; `None` if that would cross its limits.

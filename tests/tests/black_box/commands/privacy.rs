@@ -30,6 +30,7 @@ async fn an_anchor_stays_restricted_through_files_until_its_creator_is_erased() 
         fails(&format!("anchor get {id} {cyd}"), NOT_FOUND, id);
     };
     is_restricted();
+    assert_eq!(run(&format!("anchor count --linked-to {id} {ann}"))["anchors"], 0);
     for name in ["ann.csv", "ann.ndjson", "ann.geojson"] {
         let file = directory.path().join(name).display().to_string();
         assert_eq!(run(&format!("export {file} --creator ann"))["anchors"], 1);

@@ -194,27 +194,3 @@ async fn a_site_is_copied_to_another_account_with_its_links() {
     assert_eq!(text(copy)[8..], text(&room["id"])[8..]);
     assert_eq!(production.json(&["anchor", "count", "--linked-to", text(copy)])["anchors"], 1);
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn before_finalization_no_expression_is_sent_and_counts_and_exports_go_on() {
-    let mut cluster = TestCluster::start("").await.unwrap();
-    let account = cluster.account(1).await.unwrap();
-    for node in 0..3 {
-        cluster.kill(node).unwrap();
-        let stamp = cluster.nodes()[node].data_dir.join("format");
-        std::fs::write(stamp, r#"{"data_format":7,"written_by":"0.6.0"}"#).unwrap();
-    }
-    (0..3).for_each(|node| cluster.restart(node).unwrap());
-    cluster.wait_ready(&[0, 1, 2]).await.unwrap();
-    cluster.wait_healthy().await;
-    let shell = Shell::new(&cluster, &account);
-    let anchor = shell.json(&["anchor", "create", "--lat=1", "--lon=2"]);
-    // These are the client's words: a node of 0.6.0 would not refuse.
-    let words = "needs a release after 0.6.0";
-    shell.fails(&["anchor", "rm", "--where=tags:*", "--yes"], CONFLICT, words);
-    shell.fails(&["anchor", "list", "--order-by=create_time"], CONFLICT, words);
-    shell.fails(&["anchor", "rm", "--where=not tags:*", "--yes"], CONFLICT, "needs release 0.8.0");
-    assert_eq!(shell.json(&["anchor", "count"])["anchors"], 1);
-    assert_eq!(shell.json(&["export", "--changed-since=1h"])["id"], anchor["id"]);
-    assert_eq!(shell.json(&["anchor", "rm", "--all", "--yes"])["anchors_removed"], 1);
-}

@@ -106,13 +106,11 @@ impl Localized {
         let incomplete =
             "INCOMPLETE: a shard did not finish; the photo may show more anchors".to_owned();
         let untrusted = self.anchors.iter().filter(|found| !found.trusted).map(|found| {
-            // A node of 0.2.0 gives no reason.
-            let why = Some(found.warning.as_str()).filter(|why| !why.is_empty());
             format!(
                 "warning: the pose relative to {} is not trusted ({:.0} % of the map is in view): {}",
                 found.id,
                 100.0 * found.map_share_in_view,
-                why.unwrap_or("on a repeating pattern it could be one repeat off"),
+                found.warning,
             )
         });
         [self.truncated.then_some(truncated), (!self.complete).then_some(incomplete)]
