@@ -73,12 +73,23 @@ class Examples(unittest.TestCase):
         position = re.findall(r"-?\d+\.\d+", printed.split("draw it at (")[1])[:3]
         np.testing.assert_allclose(list(map(float, position)), (2, 1, -1.6), atol=0.05)
 
-    def test_typescript(self):
-        self.write_example("typescript", "ts", "node/example.mts")
+    def run_typescript(self, name):
         tsc = PROJECTS / "typescript/node_modules/.bin/tsc"
         options = "--strict --skipLibCheck --module nodenext --target es2022 --types node".split()
-        self.run_in("node", tsc, *options, "example.mts")
-        self.check("typescript", self.run_in("node", "node", "example.mjs"))
+        self.run_in("node", tsc, *options, f"{name}.mts")
+        return self.run_in("node", "node", f"{name}.mjs")
+
+    def test_typescript(self):
+        self.write_example("typescript", "ts", "node/example.mts")
+        self.check("typescript", self.run_typescript("example"))
+
+    @unittest.skipUnless(cluster.DEVICE_MODULE, "ANCHORHOLD_DEVICE_MODULE is not set")
+    def test_the_device_package(self):
+        harness.write_captures()
+        around = (PROJECTS / "node/device-example.mts").read_text()
+        code = around.replace("// README\n", "".join(blocks("sdk/device/README.md", "ts")))
+        (PROJECTS / "node/device.mts").write_text(code)
+        self.check_drawn("typescript", self.run_typescript("device"))
 
     def test_csharp(self):
         shutil.copytree(PROJECTS / "dotnet", PROJECTS / "example", dirs_exist_ok=True)

@@ -1,4 +1,4 @@
-// What the lines in the device's README take for granted. test_releases.py puts them in place of the marker.
+// What the lines in the device's README take for granted. test_examples.py puts them in place of the marker.
 
 import { Client, Device } from "anchorhold";
 import { cacheStore, loadModule } from "anchorhold-device";
