@@ -308,12 +308,14 @@ await step("a value that looks like an expression is still found", async () => {
   await call("DeleteAnchor", { id });
 });
 
-await step("if a node refuses to search within text, a word must match as a whole", async () => {
-  const json = { code: "invalid_argument", reason: "FIELD_INVALID", message: "a colon is for tags", retry: "never", outcome: "not_applied" };
-  await page.route("**/ListAnchors", (route) => (route.request().postData()?.includes("alias:") ? route.fulfill({ status: 400, json }) : route.continue()));
-  await search("LACE 3");
+await step("a word that is too long for an expression must match as a whole", async () => {
+  const name = "z".repeat(1020);
+  const { anchor: { id } } = await call("CreateAnchor", { anchor: { pose: { geo: { latitudeDeg: 2, longitudeDeg: 2 } }, properties: { name } } });
+  await search(name);
+  await shows(page, "#results h2", "With name=z");
+  await search(name.slice(1));
   await shows(page, "#results", /No anchor found.*The whole text must match/);
-  await page.unrouteAll({ behavior: "wait" });
+  await call("DeleteAnchor", { id });
 });
 
 await step("a word that equals no name is found within names and aliases, and the box takes every spelling of an expression", async () => {
@@ -328,12 +330,9 @@ await step("a word that equals no name is found within names and aliases, and th
   }
 });
 
-await step("before an upgrade is finalized, the map and the search for a word still work", async () => {
-  const json = { code: "failed_precondition", reason: "NOT_FINALIZED", message: "not finalized", retry: "never", outcome: "not_applied" };
-  await page.route(/(Count|List)Anchors$/, (route) => {
-    const isNew = route.request().url().endsWith("CountAnchors") || route.request().postData()?.includes('"expression"');
-    return isNew ? route.fulfill({ status: 400, json }) : route.continue();
-  });
+await step("if a node cannot count, the map and the search for a word still work", async () => {
+  const json = { code: "internal", reason: "INTERNAL", message: "scripted", retry: "never", outcome: "not_applied" };
+  await page.route("**/CountAnchors", (route) => route.fulfill({ status: 500, json }));
   await search("corridor");
   await shows(page, "#results h2", "With tag:corridor");
   await shows(page, "#map-status", "Live30 anchors in");

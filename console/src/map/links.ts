@@ -1,6 +1,5 @@
 // The links from and to one anchor.
 
-import { AnchorholdError } from "anchorhold";
 import type { Anchor, Link } from "../../gen/anchorhold/v1/anchor_pb.js";
 import { AnchorService } from "../../gen/anchorhold/v1/anchor_service_pb.js";
 import { type Credential, explain, within } from "../api.js";
@@ -72,8 +71,6 @@ async function readIncoming(account: Credential, anchor: Anchor, signal: AbortSi
     )));
     return { neighbors, note: isPartial ? "More anchors may link to it." : undefined };
   } catch (error) {
-    // A cluster that is not finalized has no links.
-    const hasNone = error instanceof AnchorholdError && (error.reason === "NOT_FINALIZED" || error.message.includes("linkedTo"));
-    return { neighbors: [], note: hasNone ? undefined : `Links to it are not shown. ${explain(error)}` };
+    return { neighbors: [], note: `Links to it are not shown. ${explain(error)}` };
   }
 }

@@ -224,25 +224,21 @@ async function byWord(account: Credential, word: string, signal: AbortSignal): P
   return { title: `With the alias, name or tag ${word}`, hits: [], note };
 }
 
-/** Unset if the cluster cannot search within text: a node of 0.7.0 refuses the spelling. */
+/** Unset if the word is too long for an expression. */
 async function withinNames(account: Credential, word: string, signal: AbortSignal): Promise<Found | undefined> {
   const expression = withinExpression(word);
   if (!expression) return undefined;
   const query: FilterQuery = { kind: "filter", filter: { expression }, text: `${word} in the name or alias` };
-  const found = await byFilter(account, query, signal).catch(unless("invalid_argument", "failed_precondition"));
+  const found = await byFilter(account, query, signal);
   // A few anchors are shown among their neighbors.
-  return found && found.total === found.hits.length ? { ...found, filter: undefined } : found;
+  return found.total === found.hits.length ? { ...found, filter: undefined } : found;
 }
 
-/** By one expression. Before an upgrade is finalized, by the first field that has the exact word. */
+/** By one expression. If that would be too long, by the first field that has the exact word. */
 async function inFields(account: Credential, word: string, fields: WordField[], signal: AbortSignal): Promise<Found | undefined> {
   const by = (filter: Filter): Promise<Found> => byFilter(account, { kind: "filter", filter, text: word }, signal);
   const expression = wordExpression(word, fields);
-  try {
-    if (expression) return await by({ expression });
-  } catch (error) {
-    if (codeOf(error) !== "failed_precondition") throw error;
-  }
+  if (expression) return by({ expression });
   for (const field of fields) {
     if (field === "alias") {
       // Most words are no alias. Any other failure ends the listings too.

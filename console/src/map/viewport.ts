@@ -117,7 +117,7 @@ export class Viewport {
       if (counted.total === 0 || counted.total > NAMED_MAX) return counted;
     } catch (error) {
       if (codeOf(error) === "resource_exhausted") throw error;
-      // A search also works before an upgrade is finalized, and without one of the shards.
+      // A search also works without one of the shards.
       whyUncounted = explain(error);
     }
     const { anchors, truncated, completeness } = await this.account.client(LocateService).locate(
