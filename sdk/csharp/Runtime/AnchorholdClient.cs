@@ -6,6 +6,7 @@ using System.Runtime.CompilerServices;
 using System.Threading;
 using System.Threading.Tasks;
 using Anchorhold.Api;
+using Newtonsoft.Json.Linq;
 
 namespace Anchorhold
 {
@@ -16,12 +17,15 @@ namespace Anchorhold
     /// </summary>
     public sealed class AnchorholdClient : IDisposable
     {
+        private const int JpegQuality = 70;
+        private const string FormatPrefix = "format-";
+        private static readonly Method<JObject, ServerInfo> GetServerInfo = new("/anchorhold.admin.v1.ClusterService/GetServerInfo", false);
+
         private readonly Transport transport;
+        private readonly JpegEncoder? encode;
 
         /// <summary>Checks the options. Connections are opened by the first call.</summary>
-        public AnchorholdClient(ClientOptions options) => (transport, Cluster) = (new Transport(options), new Cluster(this, options));
-
-        internal Cluster Cluster { get; }
+        public AnchorholdClient(ClientOptions options) => (transport, encode) = (new Transport(options), options.EncodeJpeg);
 
         /// <summary>Calls one of <see cref="Methods"/>. A write without a request id gets one.</summary>
         public Task<TResponse> CallAsync<TRequest, TResponse>(
@@ -91,7 +95,7 @@ namespace Anchorhold
         /// <summary>Counts the matching anchors through all pages. The result has the Count, and the Groups in the order of their keys.</summary>
         public async Task<CountAnchorsResponse> CountAnchorsAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default)
         {
-            var (next, count) = (await Cluster.ForEveryNodeAsync(request ?? new(), cancel).ConfigureAwait(false), 0UL);
+            var (next, count) = (Json.Copy(request ?? new CountAnchorsRequest()), 0UL);
             var groups = new SortedDictionary<string, AnchorGroup>(StringComparer.Ordinal);
             do
             {
@@ -120,8 +124,8 @@ namespace Anchorhold
         /// One page of <see cref="CountAnchorsAsync"/>, with a token as in <see cref="ListAnchorsPageAsync"/>. A group can be
         /// on several pages, so add them up.
         /// </summary>
-        public async Task<CountAnchorsResponse> CountAnchorsPageAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default) =>
-            await CallAsync(Methods.CountAnchors, await Cluster.ForEveryNodeAsync(request ?? new(), cancel).ConfigureAwait(false), cancel).ConfigureAwait(false);
+        public Task<CountAnchorsResponse> CountAnchorsPageAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default) =>
+            CallAsync(Methods.CountAnchors, request ?? new CountAnchorsRequest(), cancel);
 
         /// <summary>Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers.</summary>
         public async Task<IReadOnlyList<LocatedAnchor>> LocateAsync(LocateRequest request, CancellationToken cancel = default)
@@ -145,10 +149,7 @@ namespace Anchorhold
         public AnchorMirror CreateMirror(WatchRequest? request = null, Action<AnchorMirror>? onChange = null) =>
             new(transport, request ?? new WatchRequest(), onChange);
 
-        /// <summary>
-        /// Creates an anchor with a map of the place. Nobody sees the anchor before it has its map. In a cluster before
-        /// format 4, if hosting fails or is canceled, the anchor is deleted, or else expires within 15 minutes.
-        /// </summary>
+        /// <summary>Creates an anchor with a map of the place. Nobody sees the anchor before it has its map.</summary>
         /// <param name="frames">From an arc around the place: see <see cref="Capture"/>.</param>
         /// <param name="at">Where the user put the anchor, in the space of the frames.</param>
         /// <param name="anchor">Its pose says roughly where that is on Earth or in a local space.</param>
@@ -182,8 +183,36 @@ namespace Anchorhold
         /// <summary>A resolver with options.</summary>
         public Resolver CreateResolver(LocalizeRequest query, ResolverOptions options) => new(this, query, options);
 
+        /// <summary>
+        /// Whether the cluster is finalized for this data format, or for a later one. A cluster keeps its format, so a node is
+        /// asked only until it has said yes.
+        /// </summary>
+        public async Task<bool> HasFormatAsync(int format, CancellationToken cancel = default)
+        {
+            if (transport.Format < format)
+            {
+                var info = await CallAsync(GetServerInfo, new JObject(), cancel).ConfigureAwait(false);
+                transport.Format = info.Features.Select(FormatOf).Append(transport.Format).Max();
+            }
+            return format <= transport.Format;
+
+            static int FormatOf(string feature) =>
+                feature.StartsWith(FormatPrefix, StringComparison.Ordinal) && int.TryParse(feature[FormatPrefix.Length..], out var number) ? number : 0;
+        }
+
         /// <summary>Closes the connections. Calls and watches end with an ObjectDisposedException.</summary>
         public void Dispose() => transport.Dispose();
+
+        /// <summary>A frame as it is sent: as JPEG, unless it has none and there is no encoder.</summary>
+        internal async Task<Observation> ObservationAsync(Frame frame, CancellationToken cancel)
+        {
+            var seen = Axes.ToApi(frame);
+            if (encode == null || frame.Jpeg != null) return seen;
+            // Not on Unity's main thread.
+            seen.Jpeg = await Task.Run(() => encode(frame.Pixels, frame.Camera.Width, frame.Camera.Height, JpegQuality), cancel).ConfigureAwait(false);
+            seen.Pixels = Array.Empty<byte>();
+            return seen;
+        }
 
         /// <summary>The response to a retried write has no anchor if that is gone since.</summary>
         internal static Anchor Present(Anchor? anchor) => anchor ?? throw new AnchorholdException(new Failure
@@ -192,5 +221,10 @@ namespace Anchorhold
             Reason = Reasons.AnchorDeleted,
             Message = "an earlier attempt of this write succeeded, and the anchor is gone since",
         });
+    }
+
+    internal sealed class ServerInfo
+    {
+        [Preserve] public List<string> Features { get; set; } = new();
     }
 }

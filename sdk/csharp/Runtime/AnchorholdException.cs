@@ -43,9 +43,6 @@ namespace Anchorhold
 
         internal Failure Failure { get; }
 
-        /// <summary>As a node of 0.2.0 answers a compressed request.</summary>
-        internal bool IsUnsupportedMediaType { get; private set; }
-
         /// <summary>An error that the client has found, with advice as a node would give it.</summary>
         internal static AnchorholdException Local(string code, string message, string retry, string outcome, Exception? cause = null) =>
             new(new Failure { Code = code, Message = message, Retry = retry, Outcome = outcome }, cause);
@@ -54,14 +51,14 @@ namespace Anchorhold
         internal static AnchorholdException Unanswered(string code, string message, Exception? cause = null) =>
             Local(code, message, "other_node", "unknown", cause);
 
-        /// <summary>The error in a response. One without advice comes from a proxy, or a node without the JSON API.</summary>
+        /// <summary>The error in a response. One without advice comes from a proxy.</summary>
         internal static AnchorholdException Of(string endpoint, int status, byte[] body)
         {
-            if (Parse(body) is { Retry: { Length: > 0 } } failure) return new AnchorholdException(failure) { IsUnsupportedMediaType = status == 415 };
+            if (Parse(body) is { Retry: { Length: > 0 } } failure) return new AnchorholdException(failure);
             var message = $"{endpoint} answered HTTP {status}: {Encoding.UTF8.GetString(body, 0, Math.Min(body.Length, 200)).Trim()}";
             if (status is < 400 or >= 500 or 408) return Unanswered("unavailable", message);
             var refusal = new Failure { Code = "unknown", Message = message, Retry = status == 429 ? "any_node" : "never", Outcome = "not_applied" };
-            return new AnchorholdException(refusal) { IsUnsupportedMediaType = status == 415 };
+            return new AnchorholdException(refusal);
         }
 
         private static Failure? Parse(byte[] body)

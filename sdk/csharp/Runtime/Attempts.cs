@@ -42,8 +42,8 @@ namespace Anchorhold
         private readonly DateTimeOffset started;
         // Endpoints that will never serve the call, and those of another cluster than the client's.
         private readonly HashSet<string> refusing = new(), foreign = new();
-        // The compressed body, as long as that is what is sent.
-        private byte[]? packed;
+        // The compressed body, if that is what is sent.
+        private readonly byte[]? packed;
         private double timeMs;
         // When a piece of the body was last written, by the running clock.
         private long pieceMs;
@@ -55,7 +55,7 @@ namespace Anchorhold
         public Attempts(Transport transport, string path, byte[] body, string? requestId = null, TimeSpan? timeout = null)
         {
             (this.transport, this.path, this.body, this.requestId, chosenTimeout) = (transport, path, body, requestId, timeout ?? transport.Timeout);
-            if (body.Length > GzipAboveBytes && !IsStream && transport.Compresses) packed = Gzip.Pack(body);
+            if (body.Length > GzipAboveBytes && !IsStream) packed = Gzip.Pack(body);
             started = transport.Now();
         }
 
@@ -123,11 +123,6 @@ namespace Anchorhold
                 try
                 {
                     return await OnceAsync(endpoint, token, read, cancel).ConfigureAwait(false);
-                }
-                catch (AnchorholdException error) when (error.IsUnsupportedMediaType && packed != null)
-                {
-                    packed = null;
-                    transport.PauseCompression();
                 }
                 catch (AnchorholdException error)
                 {
@@ -256,7 +251,7 @@ namespace Anchorhold
             if (failure.Retry != "same_node") transport.MoveOn(endpoint);
             if (failure.Retry == "other_region") return refusing.Add(endpoint) && refusing.Count == nodes ? (double?)null : 0;
             // As after a restore into new nodes at the old addresses.
-            if (failure.Metadata.ContainsKey("cluster_id") && foreign.Add(endpoint) && foreign.Count == nodes) transport.Cluster = null;
+            if (failure.Metadata.ContainsKey("cluster_id") && foreign.Add(endpoint) && foreign.Count == nodes) (transport.Cluster, transport.Format) = (null, 0);
             if (failure.Code == "deadline_exceeded" || failure.Reason == Reasons.Incomplete) timeouts += 1;
             // Each node gets one attempt before anything is waited for.
             if (++failures < nodes && failure.Retry == "other_node") return 0;

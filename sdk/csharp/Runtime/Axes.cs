@@ -35,15 +35,6 @@ namespace Anchorhold
             };
         }
 
-        /// <summary>The shortest rotation that turns gravity to (0, 0, -1), which is down on Earth and in a local space.</summary>
-        public static Api.Quaternion Upright(Api.Vector3 gravity)
-        {
-            var (x, y, z) = (gravity.X, gravity.Y, gravity.Z);
-            var w = Math.Sqrt(x * x + y * y + z * z) - z;
-            var norm = Math.Sqrt(x * x + y * y + w * w);
-            return norm < 1e-9 ? Message(HalfTurnAboutX) : new Api.Quaternion { X = -y / norm, Y = x / norm, W = w / norm };
-        }
-
         private static Vector3 Mirrored(Vector3 p) => new(p.X, p.Y, -p.Z);
 
         private static Quaternion Mirrored(Quaternion q) => new(-q.X, -q.Y, q.Z, q.W);

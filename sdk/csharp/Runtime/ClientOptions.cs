@@ -7,6 +7,9 @@ using System.Threading.Tasks;
 
 namespace Anchorhold
 {
+    /// <summary>Encodes 8-bit gray rows, the top one first, as a baseline JPEG. The quality is from 1 to 100. It runs on any thread.</summary>
+    public delegate byte[] JpegEncoder(byte[] pixels, int width, int height, int quality);
+
     /// <summary>Where a cluster is, and how to call it.</summary>
     public sealed class ClientOptions
     {

@@ -115,7 +115,7 @@ namespace Anchorhold
         public Task DropMapAsync(string? id = null) => ChangeAsync("drop_map", new() { ["anchorId"] = id });
 
         /// <summary>
-        /// As the client's HostAsync. Unless the mode is Follow, the map is built here and only it is sent, which needs nodes of 0.4.0.
+        /// As the client's HostAsync. Unless the mode is Follow, the map is built here and only it is sent.
         /// Progress is then the share of the device's work that is done. The device then holds the map, unless the mode is Keypoints.
         /// </summary>
         public async Task<Hosted> HostAsync(

@@ -74,7 +74,7 @@ namespace Anchorhold
                 var isClose = found is { Trusted: false, Inliers: >= SightedInliersMin, Anchor: not null } && !Tracks.ContainsKey(found.Anchor.Id);
                 outcome.HasSighted |= isClose && sighted.Add(found.Anchor!.Id);
                 if (!found.Trusted || found.Anchor == null || found.TrackingFromAnchor == null) continue;
-                var result = new Resolved(found.Anchor, Axes.ToUnity(found.TrackingFromAnchor), Math.Max((int)found.Inliers, found.InlierKeypoints.Count));
+                var result = new Resolved(found.Anchor, Axes.ToUnity(found.TrackingFromAnchor), (int)found.Inliers);
                 var distanceM = (result.Pose.Position - camera.Position).Length();
                 var change = Tracks.TryGetValue(found.Anchor.Id, out var track) ? track.Add(result, frame, distanceM) : Change.Kept;
                 if (track == null) (Tracks[found.Anchor.Id], outcome.HasAdded) = (new Track(result, frame, distanceM), true);

@@ -96,7 +96,7 @@ namespace Anchorhold
         /// <summary>From the pose's rotation to the one whose x is the image's right, and whose y is the image's top.</summary>
         internal Quaternion SensorTurn { get; }
 
-        /// <summary>A frame that is sent as it is, and needs nodes of 0.3.0.</summary>
+        /// <summary>A frame that is sent as it is.</summary>
         /// <param name="jpeg">Baseline, gray or color, and at most 1 MiB. Its EXIF orientation is ignored.</param>
         /// <param name="camera">The intrinsics of that image, with its size.</param>
         /// <param name="pose">The camera when the image was taken.</param>

@@ -1,8 +1,4 @@
-// Hosting: one call of HostAnchor.
-//
-// Before format 4 it takes four: build a map, create the anchor, give it the map, and finish it. No anchor
-// without a map may remain. So it is created with a near expiry, which the last step removes: it also goes
-// if the app is killed, or if its token may not delete.
+// Hosts anchors and extends their maps.
 #nullable enable
 using System;
 using System.Collections.Generic;
@@ -53,7 +49,7 @@ namespace Anchorhold
     /// <summary>Options of hosting.</summary>
     public sealed class HostOptions
     {
-        /// <summary>A UUID, only to repeat the call after an unknown outcome or a crash. A cluster before format 4 ignores it.</summary>
+        /// <summary>A UUID, only to repeat the call after an unknown outcome or a crash.</summary>
         public string? RequestId { get; set; }
 
         /// <summary>Is told how far hosting is.</summary>
@@ -62,21 +58,11 @@ namespace Anchorhold
 
     internal static class Hosting
     {
-        // How long an anchor whose hosting was not finished stays.
-        private static readonly TimeSpan Unfinished = TimeSpan.FromMinutes(15);
-        private static readonly TimeSpan Cleanup = TimeSpan.FromSeconds(5);
-
         public static async Task<Hosted> HostAsync(
             AnchorholdClient client, IEnumerable<Frame> given, UnityPose at, Anchor wanted, HostOptions options, CancellationToken cancel)
         {
             var anchor = Json.Copy(wanted);
-            var (frames, info) = await EncodeAsync(client, given, options.Progress, cancel).ConfigureAwait(false);
-            if (!info.HasFormat4)
-            {
-                var build = new BuildMapRequest { Frames = frames, TrackingFromAnchor = Axes.ToApi(at) };
-                var built = await client.CallAsync(Methods.BuildMap, build, cancel).ConfigureAwait(false);
-                return await StoreAsync(client, built, anchor, cancel).ConfigureAwait(false);
-            }
+            var frames = await EncodeAsync(client, given, options.Progress, cancel).ConfigureAwait(false);
             var request = new HostAnchorRequest { Anchor = anchor, Frames = frames, TrackingFromAnchor = Axes.ToApi(at), RequestId = options.RequestId ?? "" };
             var response = await client.CallAsync(Methods.HostAnchor, request, cancel).ConfigureAwait(false);
             return new Hosted(AnchorholdClient.Present(response.Anchor), response.Summary ?? new MapSummary());
@@ -86,7 +72,7 @@ namespace Anchorhold
             AnchorholdClient client, IEnumerable<Frame> given, UnityPose at, string id, IProgress<HostProgress>? progress, CancellationToken cancel)
         {
             if (string.IsNullOrEmpty(id)) throw new ArgumentException("name the anchor whose map is extended", nameof(id));
-            var (frames, _) = await EncodeAsync(client, given, progress, cancel).ConfigureAwait(false);
+            var frames = await EncodeAsync(client, given, progress, cancel).ConfigureAwait(false);
             var build = new BuildMapRequest { Frames = frames, TrackingFromAnchor = Axes.ToApi(at), ExtendAnchorId = id };
             var built = await client.CallAsync(Methods.BuildMap, build, cancel).ConfigureAwait(false);
             return await StoreExtendedMapAsync(client, id, built, built.Etag, cancel).ConfigureAwait(false);
@@ -97,73 +83,24 @@ namespace Anchorhold
         {
             var summary = built.Summary ?? new MapSummary();
             var set = new SetFeatureMapRequest { Id = id, FeatureMap = built.FeatureMap, Etag = etag };
-            var info = await client.Cluster.InfoAsync(cancel).ConfigureAwait(false);
-            // A node of 0.3.0 refuses these fields.
-            if (info.HasFormat5) (set.Landmarks, set.ViewArcDeg) = (summary.Landmarks, (uint)Math.Round(summary.ViewArcDeg));
+            (set.Landmarks, set.ViewArcDeg) = (summary.Landmarks, (uint)Math.Round(summary.ViewArcDeg));
             var stored = await client.CallAsync(Methods.SetFeatureMap, set, cancel).ConfigureAwait(false);
             return new Hosted(AnchorholdClient.Present(stored.Anchor), summary);
         }
 
         /// <summary>Copies the images at once, and encodes them.</summary>
-        private static async Task<(List<Observation> Frames, ServerInfo Info)> EncodeAsync(
+        private static async Task<List<Observation>> EncodeAsync(
             AnchorholdClient client, IEnumerable<Frame> given, IProgress<HostProgress>? progress, CancellationToken cancel)
         {
             var (copies, frames, bytes) = (given.Select(it => it.CopyToSend()).ToList(), new List<Observation>(), 0L);
-            var info = await client.Cluster.InfoAsync(cancel).ConfigureAwait(false);
             foreach (var copy in copies)
             {
                 progress?.Report(new HostProgress(HostStage.Encoding, frames.Count, bytes));
-                frames.Add(await client.Cluster.ObservationAsync(copy, info, cancel).ConfigureAwait(false));
+                frames.Add(await client.ObservationAsync(copy, cancel).ConfigureAwait(false));
                 bytes += frames[^1].Pixels.Length + frames[^1].Jpeg.Length;
             }
             progress?.Report(new HostProgress(HostStage.Sending, frames.Count, bytes));
-            return (frames, info);
-        }
-
-        private static async Task<Hosted> StoreAsync(AnchorholdClient client, BuildMapResponse built, Anchor anchor, CancellationToken cancel)
-        {
-            cancel.ThrowIfCancellationRequested();
-            var summary = built.Summary ?? new MapSummary();
-            if (summary.Gravity != null && anchor.Pose?.Geo is { } geo) geo.Orientation ??= Axes.Upright(summary.Gravity);
-            if (summary.Gravity != null && anchor.Pose?.Local is { } local) local.Orientation ??= Axes.Upright(summary.Gravity);
-            var id = (await CreateUnfinishedAsync(client, anchor).ConfigureAwait(false)).Id;
-            try
-            {
-                var map = new SetFeatureMapRequest { Id = id, FeatureMap = built.FeatureMap };
-                await client.CallAsync(Methods.SetFeatureMap, map, cancel).ConfigureAwait(false);
-                var (change, paths) = (new Anchor { Id = id, ExpireTime = anchor.ExpireTime }, new[] { "expire_time" });
-                return new Hosted(await client.UpdateAnchorAsync(change, paths, cancel: cancel).ConfigureAwait(false), summary);
-            }
-            catch (Exception error)
-            {
-                using var cleanup = new CancellationTokenSource(Cleanup);
-                try
-                {
-                    await client.DeleteAnchorAsync(id, cancel: cleanup.Token).ConfigureAwait(false);
-                }
-                catch (Exception failed) when (failed is AnchorholdException or OperationCanceledException)
-                {
-                    if (error is AnchorholdException refused) refused.Failure.Metadata["anchor_id"] = id;
-                }
-                throw;
-            }
-        }
-
-        /// <summary>Never canceled: only its answer names the anchor.</summary>
-        private static async Task<Anchor> CreateUnfinishedAsync(AnchorholdClient client, Anchor anchor)
-        {
-            var (unfinished, soon) = (Json.Copy(anchor), DateTimeOffset.UtcNow + Unfinished);
-            // A contributor could not bring the expiry forward again.
-            unfinished.ExpireTime = anchor.ExpireTime < soon ? anchor.ExpireTime : soon;
-            try
-            {
-                return await client.CreateAnchorAsync(unfinished).ConfigureAwait(false);
-            }
-            catch (AnchorholdException error) when (error.Reason == Reasons.AlreadyExpired)
-            {
-                // The device's clock is far behind.
-                return await client.CreateAnchorAsync(anchor).ConfigureAwait(false);
-            }
+            return frames;
         }
     }
 }

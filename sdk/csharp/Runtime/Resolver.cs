@@ -279,26 +279,20 @@ namespace Anchorhold
             var (asked, clearsBefore) = (Json.Copy(query), clears);
             if (turn.Ids != null && query.Anchors == null) (asked.Position, asked.Radio) = (null, null);
             if (turn.Ids != null) asked.Anchors = new() { Ids = turn.Ids };
-            LocalizeRequest RequestFor(Frame sized, bool hasFormat4, bool hasFormat5, byte[]? evidence)
-            {
-                var request = Json.Copy(asked);
-                if (hasFormat4 && turn.Ids == null) request.SkipIds.AddRange(turn.SkippedIds.Take(SkipIdsMax - query.SkipIds.Count));
-                if (hasFormat4) (request.OmitInliers, request.IncludeLinked) = (true, true);
-                request.FirstSearchOnly |= hasFormat5 && turn.Plan.IsSearch && sized != frame;
-                if (evidence != null) (request.TimeS, request.Evidence) = (turn.Plan.Time, evidence);
-                return request;
-            }
+            if (turn.Ids == null) asked.SkipIds.AddRange(turn.SkippedIds.Take(SkipIdsMax - query.SkipIds.Count));
+            (asked.OmitInliers, asked.IncludeLinked, asked.TimeS) = (true, true, turn.Plan.Time);
             async Task<LocalizeResponse> CallAsync(Frame sized, byte[] evidence)
             {
+                var request = Json.Copy(asked);
+                request.FirstSearchOnly |= turn.Plan.IsSearch && sized != frame;
+                request.Evidence = evidence;
                 if (device is { Mode: not DeviceMode.Keypoints })
                 {
                     var fallback = turn.Plan.IsSearch && !Resting ? "always" : "if_maps_lack";
-                    if (await device.LocalizeAsync(RequestFor(sized, true, true, evidence), sized, fallback).ConfigureAwait(false) is { } own) return own;
+                    if (await device.LocalizeAsync(request, sized, fallback).ConfigureAwait(false) is { } own) return own;
                 }
                 turn.NodeCall.TrySetResult(true);
-                var info = await client.Cluster.InfoAsync(cancel).ConfigureAwait(false);
-                var request = RequestFor(sized, info.HasFormat4, info.HasFormat5, info.HasFormat6 ? evidence : null);
-                var seen = device is { Mode: not DeviceMode.Follow } ? device.ExtractAsync(sized) : client.Cluster.ObservationAsync(sized, info, cancel);
+                var seen = device is { Mode: not DeviceMode.Follow } ? device.ExtractAsync(sized) : client.ObservationAsync(sized, cancel);
                 request.Observation = await seen.ConfigureAwait(false);
                 var answered = await client.CallAsync(Methods.Localize, request, cancel).ConfigureAwait(false);
                 device?.Follow(answered, query.LinkedFilter, clearsBefore);
@@ -323,8 +317,7 @@ namespace Anchorhold
             if (plan.IsSearch && (!plan.IsRefresh || it.Found.Tracks.Count == 0)) it.Search.Advise(response);
             var outcome = it.Found.Keep(response, plan.Pose);
             if (outcome.HasJumped) it.Search = new();
-            // By ids, a node of 0.2.0 does not say that it has left some out.
-            outcome.IsCut = response.Truncated || response.Anchors.Count + response.Misses.Count < turn.Ids?.Count;
+            outcome.IsCut = response.Truncated;
             foreach (var anchor in trusted) it.Seen[anchor.Id] = anchor;
             if (plan.IsSearch) it.IsExhausted = response.Misses.Any(miss => miss.Reason == MissReason.NoCandidates);
             if (plan.IsRefresh) it.Absent.Clear();
@@ -402,7 +395,7 @@ namespace Anchorhold
             }
             catch (AnchorholdException)
             {
-                // Release 0.3.0 lists none for a token for known ids.
+                // A listing that fails does not fail the frame.
             }
         }
 

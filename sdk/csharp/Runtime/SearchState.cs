@@ -55,7 +55,7 @@ namespace Anchorhold
             _ => Estimate(response),
         };
 
-        /// <summary>For a node of 0.4.0, and for frames that cannot add evidence.</summary>
+        /// <summary>For frames that cannot add evidence.</summary>
         private static (ResolverHint, double) Estimate(LocalizeResponse response)
         {
             static double Share(double inliers) => Math.Min(inliers / EstimateInliers, EstimateMax);

@@ -10,8 +10,6 @@ namespace Anchorhold
     {
         // Nodes remember a request id for 15 minutes; the rest allows for clock skew.
         public static readonly TimeSpan TimeoutMax = TimeSpan.FromMinutes(10);
-        // How long it is remembered that nodes lack a feature.
-        public static readonly TimeSpan Recheck = TimeSpan.FromMinutes(5);
         // The slowest uplink that requests get time for: 256 kbit/s.
         private const double BytesPerMsMin = 32;
 
@@ -19,7 +17,6 @@ namespace Anchorhold
         private readonly object gate = new();
         private int current;
         private long bytesInFlight;
-        private DateTimeOffset plainUntil;
 
         public Transport(ClientOptions options)
         {
@@ -44,6 +41,9 @@ namespace Anchorhold
         /// <summary>The cluster of the first response. Nodes of any other refuse requests that name it.</summary>
         public string? Cluster { get; set; }
 
+        /// <summary>The highest data format that a node of that cluster has listed.</summary>
+        public int Format { get; set; }
+
         /// <summary>Calls stay with one node until it fails. Any node forwards a call to its shard's leader.</summary>
         public string Endpoint => Endpoints[current];
 
@@ -52,21 +52,6 @@ namespace Anchorhold
 
         /// <summary>What the bodies of all open calls take at the slowest rate.</summary>
         public double UploadMs => AddInFlight(0) / BytesPerMsMin;
-
-        /// <summary>Whether large requests are compressed.</summary>
-        public bool Compresses
-        {
-            get
-            {
-                lock (gate) return Now() >= plainUntil;
-            }
-        }
-
-        /// <summary>A node of 0.2.0 has refused a compressed request.</summary>
-        public void PauseCompression()
-        {
-            lock (gate) plainUntil = Now() + Recheck;
-        }
 
         /// <summary>Counts the bodies of open calls, and returns the sum. They share one uplink, so a small call may wait for a large one.</summary>
         public long AddInFlight(long bytes) => Interlocked.Add(ref bytesInFlight, bytes);

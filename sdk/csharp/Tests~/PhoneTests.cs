@@ -16,23 +16,21 @@ static class PhoneTests
 
     public static readonly Dictionary<string, Func<Task>> All = new()
     {
-        ["frames are sent as JPEG only if every node takes it"] = async () =>
+        ["frames are sent as JPEG if there is an encoder"] = async () =>
         {
-            foreach (var (features, field) in new[] { ("'jpeg', 'format-4'", "jpeg"), ("'jpeg'", "pixels"), ("'format-4'", "pixels"), (null, "pixels") })
+            foreach (var (encoder, field) in new (JpegEncoder, string)[] { ((_, _, _, quality) => [(byte)quality], "jpeg"), (null, "pixels") })
             {
-                var node = new Node(Found) { Features = features };
-                await node.Client(it => it.EncodeJpeg = (_, _, _, quality) => [(byte)quality]).CreateResolver(ById).AddAsync(FrameAt(0));
+                var node = new Node(Found);
+                await node.Client(it => it.EncodeJpeg = encoder).CreateResolver(ById).AddAsync(FrameAt(0));
                 var seen = node.Requests[0].Body["observation"];
                 Equal(field == "jpeg" ? ("Rg==", null) : ((string)null, "AAAAAA=="), ((string)seen["jpeg"], (string)seen["pixels"]));
             }
         },
-        ["a large body is compressed until a node refuses that"] = async () =>
+        ["a large body is compressed"] = async () =>
         {
-            var node = new Node(Found, Found, Reply("", 415), Found);
-            var client = node.Client();
-            foreach (var length in new[] { 16_000, 17_000, 17_000, 17_000 }) await client.CreateAnchorAsync(new() { Alias = new string('x', length) });
-            Equal(new[] { false, true, true, false, false }, node.Requests.Select(it => it.IsPacked));
-            Equal(node.Requests[2].Body, node.Requests[3].Body);
+            var node = new Node(Found);
+            foreach (var length in new[] { 16_000, 17_000 }) await node.Client().CreateAnchorAsync(new() { Alias = new string('x', length) });
+            Equal(new[] { (false, 16_000), (true, 17_000) }, node.Requests.Select(it => (it.IsPacked, ((string)it.Body["anchor"]["alias"]).Length)));
         },
         ["a compressed response is read"] = async () =>
         {
@@ -62,25 +60,22 @@ static class PhoneTests
                 Equal(widths, Widths(node));
             }
         },
-        ["evidence goes back until a refresh, a jump or a reset, and only to nodes that know it"] = async () =>
+        ["evidence goes back until a refresh, a jump or a reset"] = async () =>
         {
             Step Answer(string fields) => Reply($"{{'evidence': 'AQ==', 'hint': 'RESOLVE_HINT_MOVE_CLOSER', 'progress': 0.5, {fields}}}");
             Step At(int x) => Answer($"'anchors': [{{'anchor': {{'id': 'a'}}, 'trusted': true, 'trackingFromAnchor': {{'position': {{'x': {x}}}}}}}]");
-            foreach (var isNew in new[] { true, false })
+            var (miss, seconds) = (Answer("'misses': [{}]"), 0);
+            var node = new Node(miss, miss, At(0), At(1));
+            var resolver = node.Client().CreateResolver(ById, new() { Clock = () => TimeSpan.FromSeconds(seconds) });
+            for (; seconds <= 60; seconds += 10)
             {
-                var (miss, seconds) = (Answer("'misses': [{}]"), 0);
-                var node = new Node(miss, miss, At(0), At(1)) { Features = isNew ? "'format-6'" : "'format-5'" };
-                var resolver = node.Client().CreateResolver(ById, new() { Clock = () => TimeSpan.FromSeconds(seconds) });
-                for (; seconds <= 60; seconds += 10)
-                {
-                    if (seconds == 50) resolver.Refresh();
-                    if (seconds == 60) resolver.Reset();
-                    await resolver.AddAsync(FrameAt(0, 640));
-                    Equal(seconds == 0 ? (ResolverHint.MoveCloser, 0.5) : (ResolverHint.Done, 1), (resolver.Hint, resolver.Progress));
-                }
-                Equal(isNew ? [null, "AQ==", "AQ==", "AQ==", "AQ==", null, null, null] : new string[8], node.Requests.Select(it => it.Body["evidence"]));
-                Equal(isNew ? [0, 0, 10, 20, 30, 40, 50, 60] : new int?[8], node.Requests.Select(it => (int?)it.Body["timeS"]));
+                if (seconds == 50) resolver.Refresh();
+                if (seconds == 60) resolver.Reset();
+                await resolver.AddAsync(FrameAt(0, 640));
+                Equal(seconds == 0 ? (ResolverHint.MoveCloser, 0.5) : (ResolverHint.Done, 1), (resolver.Hint, resolver.Progress));
             }
+            Equal(new[] { null, "AQ==", "AQ==", "AQ==", "AQ==", null, null, null }, node.Requests.Select(it => it.Body["evidence"]));
+            Equal(new[] { 0, 0, 10, 20, 30, 40, 50, 60 }, node.Requests.Select(it => (int?)it.Body["timeS"]));
         },
         ["at rest, a large frame follows every fourth miss"] = async () =>
         {

@@ -16,6 +16,8 @@ var noLeader = Fail("NO_LEADER", "any_node", "not_applied");
 var expired = Fail("CREDENTIAL_EXPIRED", "new_credential", "not_applied");
 var full = Fail("QUOTA_EXCEEDED", "never", "not_applied");
 var stored = Reply("{'anchor': {'id': 'a'}}");
+var formatNine = Reply("{'features': ['format-8', 'format-9', 'jpeg']}");
+var formatTen = Reply("{'features': ['format-10', 'format-9', 'jpeg']}");
 Frame FrameAt(float x) => new(new byte[4], new(2, 2, 2, 2, 1, 1), new(new(x, 0, 0), System.Numerics.Quaternion.Identity));
 
 var tests = new Dictionary<string, Func<Task>>
@@ -38,30 +40,18 @@ var tests = new Dictionary<string, Func<Task>>
             Equal(script.Select(_ => error.RequestId), node.Requests.Select(it => it.Body["requestId"]));
         }
     },
-    ["no count is sent that release 0.7.0 would misread"] = async () =>
+    ["the key of a count is sent as it is given"] = async () =>
     {
-        var node = new Node(Reply("{}")) { Features = "'format-6', 'format-8'" };
+        var node = new Node(Reply("{}"));
         var client = node.Client();
-        var plain = new[] { "Asset Type", "5\"", "'a' or 'b'", "''", @"'\d'", "'a'\n" }.Select(key => (key, key));
-        var newer = new[] { "'\"a\"'", "\"caf\\u00e9\"" };
         foreach (var count in new Func<CountAnchorsRequest, CancellationToken, Task>[] { client.CountAnchorsAsync, client.CountAnchorsPageAsync })
         {
-            foreach (var (key, sent) in new[] { ("\"Asset Type\"", "Asset Type"), ("'a:b'", "a:b"), ("\"'s\"", "'s") }.Concat(plain))
+            foreach (var key in new[] { "Asset Type", "\"Asset Type\"", "'\"a\"'", "\"caf\\u00e9\"" })
             {
-                var request = new CountAnchorsRequest { GroupBy = "properties." + key };
-                await count(request, default);
-                Equal(("properties." + sent, "properties." + key), ((string?)node.Requests[^1].Body["groupBy"], request.GroupBy));
-            }
-            node.Requests.Clear();
-            foreach (var key in newer)
-            {
-                var error = await Throws<AnchorholdException>(() => count(new() { GroupBy = "properties." + key }, default));
-                Equal((Reasons.NotFinalized, 0), (error.Reason, node.Requests.Count));
+                await count(new() { GroupBy = "properties." + key }, default);
+                Equal("properties." + key, (string?)node.Requests[^1].Body["groupBy"]);
             }
         }
-        node.Features += ", 'format-9'";
-        foreach (var key in newer) await client.CountAnchorsAsync(new() { GroupBy = "properties." + key });
-        Equal(newer.Select(key => "properties." + key), node.Requests.Select(it => (string?)it.Body["groupBy"]));
     },
     ["the pages of a count are added up"] = async () =>
     {
@@ -160,17 +150,22 @@ var tests = new Dictionary<string, Func<Task>>
         Equal(Reasons.CredentialExpired, (await Throws<AnchorholdException>(() => client.GetAnchorAsync("a"))).Reason);
         Equal(new[] { "t1", "t2", "t2", "t3" }, node.Requests.Select(it => it.Token));
     },
-    ["before format 4, a failed or canceled host leaves no anchor without a map"] = async () =>
+    ["a node is asked for a format until it has said yes"] = async () =>
     {
-        foreach (var isCanceled in new[] { false, true })
-        {
-            var canceling = new CancellationTokenSource();
-            var node = new Node(Reply("{}"), () => { if (isCanceled) canceling.Cancel(); return stored(); }, full) { Features = "" };
-            var error = await Throws<Exception>(() => node.Client().HostAsync([FrameAt(0)], FrameAt(0).Pose, new(), canceling.Token));
-            Equal(true, isCanceled ? error is OperationCanceledException : ((AnchorholdException)error).Metadata["anchor_id"] == "a");
-            Equal(true, node.Requests[1].Body["anchor"]["expireTime"] != null);
-            Equal(("DeleteAnchor", "a"), (node.Requests[^1].Method, node.Requests[^1].Body["id"]));
-        }
+        var node = new Node(formatNine, Reply("no such path", 404), formatTen);
+        var client = node.Client();
+        Equal((false, true), (await client.HasFormatAsync(10), await client.HasFormatAsync(9)));
+        await Throws<AnchorholdException>(() => client.HasFormatAsync(10));
+        Equal((true, true), (await client.HasFormatAsync(10), await client.HasFormatAsync(10)));
+        Equal(Enumerable.Repeat("GetServerInfo", 3), node.Requests.Select(it => it.Method));
+    },
+    ["the format is forgotten with its cluster"] = async () =>
+    {
+        var restored = Reply("{'code': 'unavailable', 'reason': 'WRONG_CLUSTER', 'retry': 'other_node', 'outcome': 'not_applied', 'metadata': {'cluster_id': 'b'}}", 503);
+        var client = new Node(formatTen, restored, stored, formatNine).Client();
+        Equal(true, await client.HasFormatAsync(10));
+        await client.GetAnchorAsync("a");
+        Equal(false, await client.HasFormatAsync(10));
     },
     ["BuildMap gets the whole time of the call"] = async () =>
     {
@@ -183,7 +178,7 @@ var tests = new Dictionary<string, Func<Task>>
     {
         Step Found(int inliers, bool trusted = true) => Reply(JsonConvert.SerializeObject(new
         {
-            anchors = new[] { new { anchor = new { id = "a" }, trusted, trackingFromAnchor = new { }, inlierKeypoints = new int[inliers] } },
+            anchors = new[] { new { anchor = new { id = "a" }, trusted, trackingFromAnchor = new { }, inliers } },
         }));
         var node = new Node(Found(99, false), Found(50), Found(20));
         var (resolver, best) = (node.Client().CreateResolver(new()), new List<int?>());
@@ -250,8 +245,6 @@ static class Check
 sealed class Node(params Step[] script) : HttpMessageHandler
 {
     public readonly List<(string Method, string Token, int TimeoutMs, JObject Body, bool IsPacked)> Requests = [];
-    /// <summary>What GetServerInfo lists, without taking a step. With null, a proxy refuses it.</summary>
-    public string Features = "'jpeg', 'format-4'";
 
     public AnchorholdClient Client(Action<ClientOptions> change = null)
     {
@@ -263,10 +256,6 @@ sealed class Node(params Step[] script) : HttpMessageHandler
     protected override async Task<HttpResponseMessage> SendAsync(HttpRequestMessage request, CancellationToken cancel)
     {
         var (method, bytes) = (request.RequestUri.Segments[^1], await request.Content.ReadAsByteArrayAsync());
-        if (method == "GetServerInfo")
-        {
-            return new(Features == null ? HttpStatusCode.NotFound : HttpStatusCode.OK) { Content = new StringContent($"{{'features': [{Features}]}}") };
-        }
         var isPacked = request.Content.Headers.ContentEncoding.Contains("gzip");
         var body = Json.Read<JObject>(isPacked ? Gzip.UnpackIfPacked(bytes) : bytes[(method == "Watch" ? 5 : 0)..]);
         var timeoutMs = method == "Watch" ? 0 : int.Parse(request.Headers.GetValues("connect-timeout-ms").First());

@@ -1,4 +1,3 @@
-using System.Net;
 using Anchorhold;
 using Anchorhold.Api;
 using Newtonsoft.Json;
@@ -37,17 +36,6 @@ static class ResolverTests
             var resolver = room.Resolver(ByPosition);
             for (var x = 0; x < 12; x++) await resolver.AddAsync(FrameAt(0));
             Equal(256, room.Requests.Max(it => it["skipIds"]?.Count()));
-        },
-        ["a node of 0.2.0 gets no new field, and finds 32 named anchors"] = async () =>
-        {
-            foreach (var (query, count, calls) in new[] { (ByIds(Ids(32)), 32, 4), (ByPosition, 8, 4) })
-            {
-                var room = new Room(32) { IsOld = true, IsAlwaysTruncated = query == ByPosition };
-                var resolver = room.Resolver(query);
-                for (var x = 0; x < 4; x++) await resolver.AddAsync(FrameAt(0.2f * x));
-                Equal((count, calls), (resolver.Anchors.Count, room.Requests.Count));
-                Equal(calls, resolver.Anchors.Max(it => it.Inliers));
-            }
         },
         ["a reset forgets results, and drops the frame in flight"] = async () =>
         {
@@ -93,7 +81,7 @@ static class ResolverTests
     private sealed class Room(int anchors) : HttpMessageHandler
     {
         public readonly List<JObject> Requests = [];
-        public bool IsOld, IsAlwaysTruncated;
+        public bool IsAlwaysTruncated;
         public Func<CancellationToken, Task> Wait = _ => Task.CompletedTask;
 
         public Resolver Resolver(LocalizeRequest query) =>
@@ -102,28 +90,22 @@ static class ResolverTests
 
         protected override async Task<HttpResponseMessage> SendAsync(HttpRequestMessage request, CancellationToken cancel)
         {
-            if (request.RequestUri.Segments[^1] != "Localize") return Reply(200, new { features = new[] { IsOld ? "" : "format-4" } });
+            if (request.RequestUri.Segments[^1] != "Localize") return Reply(new { });
             var body = JObject.Parse(await request.Content.ReadAsStringAsync(cancel));
             Requests.Add(body);
             await Wait(cancel);
-            if (IsOld && body.Properties().FirstOrDefault(it => it.Name is "skipIds" or "omitInliers" or "includeLinked") is { } unknown)
-            {
-                return Reply(400, new { code = "invalid_argument", message = $"unrecognized field name '{unknown.Name}'", retry = "never" });
-            }
             var named = body["anchors"]?["ids"].Select(id => ((string)id).Replace("alias:the ", "").ToLowerInvariant());
             var left = (named ?? Ids(anchors)).Except(body["skipIds"]?.Values<string>() ?? []).ToList();
-            var results = left.Take(IsOld ? 8 : 32).Select(id => new
+            var results = left.Take(32).Select(id => new
             {
                 anchor = new { id, alias = $"the {id}" },
                 trusted = true,
                 trackingFromAnchor = new { },
-                inliers = IsOld ? 0 : Requests.Count,
-                inlierKeypoints = new int[body["omitInliers"] == null ? Requests.Count : 0],
+                inliers = Requests.Count,
             });
-            return Reply(200, new { anchors = results, truncated = IsAlwaysTruncated || (!IsOld && left.Count > 32) });
+            return Reply(new { anchors = results, truncated = IsAlwaysTruncated || left.Count > 32 });
         }
 
-        private static HttpResponseMessage Reply(int status, object body) =>
-            new((HttpStatusCode)status) { Content = new StringContent(JsonConvert.SerializeObject(body)) };
+        private static HttpResponseMessage Reply(object body) => new() { Content = new StringContent(JsonConvert.SerializeObject(body)) };
     }
 }

@@ -1,7 +1,6 @@
 """A gRPC server on loopback that answers from a script, for faults that a cluster rarely shows."""
 
 import threading
-from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -45,12 +44,11 @@ class Fail:
 class FakeNode(grpc.GenericRpcHandler):
     """Each call takes the next step, and the last one repeats.
 
-    A list of steps is a stream, and a function makes the step from the request. `GetServerInfo`
-    takes no step: it lists `features`, or fails with it.
+    A list of steps is a stream, and a function makes the step from the request.
     """
 
-    def __init__(self, *script: Any, features: Sequence[str] | Fail = ()) -> None:
-        self.script, self.features = list(script), features
+    def __init__(self, *script: Any) -> None:
+        self.script = list(script)
         self.timeouts_s: list[float] = []
         self.peers: list[str] = []
         self.requests: list[Any] = []
@@ -66,7 +64,7 @@ class FakeNode(grpc.GenericRpcHandler):
     def service(self, details: Any) -> Any:
         method = details.method.rpartition("/")[2]
         modules = {"Watch": watch_service_pb2, "Localize": localization_service_pb2}
-        modules["HostAnchor"] = localization_service_pb2
+        modules |= {"HostAnchor": localization_service_pb2, "GetServerInfo": cluster_service_pb2}
         module = modules.get(method, anchor_service_pb2)
 
         def answer(body: bytes, context: Any) -> Any:
@@ -76,13 +74,6 @@ class FakeNode(grpc.GenericRpcHandler):
             context.send_initial_metadata([("anchorhold-cluster-id", self.cluster)])
             if method == "Check":
                 yield b""
-                return
-            if method == "GetServerInfo":
-                if isinstance(self.features, Fail):
-                    self.features.abort(context)
-                else:
-                    info = cluster_service_pb2.GetServerInfoResponse(features=self.features)
-                    yield info.SerializeToString()
                 return
             self.timeouts_s.append(context.time_remaining())
             self.peers.append(context.peer())

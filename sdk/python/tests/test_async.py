@@ -12,7 +12,7 @@ from test_faults import CREATED, EXPIRED, NO_LEADER, POSE, events
 import anchorhold as ah
 from anchorhold import _watch
 from anchorhold.v1 import anchor_service_pb2 as pb
-from anchorhold.v1.localization_service_pb2 import BuildMapResponse
+from anchorhold.v1.localization_service_pb2 import HostAnchorResponse
 
 
 async def until(condition):
@@ -96,28 +96,19 @@ class Async(unittest.IsolatedAsyncioTestCase):
         await until(lambda: threads("anchorhold-watch") <= before)
 
     async def test_a_canceled_host_leaves_no_anchor(self):
-        steps = [CREATED, pb.SetFeatureMapResponse(anchor={"id": "a"})]
-        steps += [pb.UpdateAnchorResponse(anchor={"id": "a"})]
-        origin = ah.Transform((0, 0, 0), (0, 0, 0, 1))
-        # Canceled when the anchor is created, and when it is finished.
-        for method, count in [("_create", 1), ("update_anchor", 3)]:
-            client = self.client(*steps[:count], pb.DeleteAnchorResponse())
-            done, may_return = threading.Event(), threading.Event()
-            real = getattr(ah.Client, method)
+        arrived, may_answer = threading.Event(), threading.Event()
 
-            def pausing(*arguments, real=real, on=(done, may_return), **more):
-                anchor = real(*arguments, **more)
-                on[0].set()
-                on[1].wait()
-                return anchor
+        def hanging(_):
+            arrived.set()
+            may_answer.wait()
+            return HostAnchorResponse(anchor={"id": "a"})
 
-            with (
-                mock.patch.object(ah.Client, "_build_map", return_value=BuildMapResponse()),
-                mock.patch.object(ah.Client, method, pausing),
-            ):
-                hosting = asyncio.create_task(client.host([], origin, POSE))
-                await until(done.is_set)
-                await self.cancel(hosting)
-                may_return.set()
-                await until(lambda count=count: len(self.node.requests) > count)
-            self.assertIsInstance(self.node.requests[count], pb.DeleteAnchorRequest)
+        client = self.client(hanging, pb.DeleteAnchorResponse())
+        self.addCleanup(may_answer.set)
+        hosting = asyncio.create_task(client.host([], ah.Transform((0, 0, 0), (0, 0, 0, 1)), POSE))
+        await until(arrived.is_set)
+        await self.cancel(hosting)
+        may_answer.set()
+        await until(lambda: len(self.node.requests) > 1)
+        self.assertIsInstance(self.node.requests[1], pb.DeleteAnchorRequest)
+        self.assertEqual(self.node.requests[1].id, "a")

@@ -12,6 +12,7 @@ from unittest import mock
 from fake_node import HANG, Fail, FakeNode
 
 import anchorhold as ah
+from anchorhold.admin.v1.cluster_service_pb2 import GetServerInfoResponse
 from anchorhold.v1 import anchor_service_pb2 as pb
 from anchorhold.v1 import watch_service_pb2 as watch_pb
 
@@ -65,26 +66,27 @@ class Scripted(unittest.TestCase):
         return caught.exception
 
 
-class Features(Scripted):
-    def test_nothing_is_sent_that_the_cluster_might_ignore(self):
-        node = self.node(CREATED)
-        client, of_ann = self.client(node), ah.Filter(creator="ann")
-        links, origin = [ah.Link("a", (0, 0, 0))], ah.Transform((0, 0, 0), ah.Quaternion())
-        for call in [
-            lambda: client.create_anchor(POSE, audience=["creator"]),
-            lambda: client.create_anchors([ah.NewAnchor(POSE, audience=["creator"])]),
-            lambda: client.update_anchor("a", audience=["creator"]),
-            lambda: list(client.list_anchors(filter=of_ann)),
-            lambda: client.watch(filter=of_ann),
-            lambda: client.create_token("ann", known_ids=True),
-            lambda: client.create_anchor(POSE, links=links),
-            lambda: client.create_anchors([ah.NewAnchor(POSE, links=links)]),
-            lambda: client.update_anchor("b", links=links),
-            lambda: client.host([], origin, POSE, links=links),
-            lambda: client.nearest(POSE, filter=ah.Filter(linked_to="a")),
-        ]:
-            self.assertEqual(self.raised(ah.AnchorholdError, call).reason, "NOT_FINALIZED")
-        self.assertEqual(node.requests, [])
+class Formats(Scripted):
+    NINE = GetServerInfoResponse(features=["format-8", "format-9", "jpeg"])
+    TEN = GetServerInfoResponse(features=["format-10", "format-9", "jpeg"])
+
+    def test_a_node_is_asked_for_a_format_until_it_has_said_yes(self):
+        node = self.node(self.NINE, Fail("UNIMPLEMENTED"), self.TEN)
+        client = self.client(node)
+        self.assertEqual((client.has_format(10), client.has_format(9)), (False, True))
+        self.raised(ah.AnchorholdError, client.has_format, 10)
+        self.assertEqual((client.has_format(10), client.session().has_format(10)), (True, True))
+        self.raised(TypeError, client.has_format, "10")
+        self.assertEqual(len(node.requests), 3)
+
+    def test_the_format_is_forgotten_with_its_cluster(self):
+        node = self.node(self.TEN, CREATED, self.NINE)
+        client = self.client(node)
+        self.assertTrue(client.has_format(10))
+        node.cluster = "restored"
+        with self.assertLogs("anchorhold"):
+            client.create_anchor(POSE)
+        self.assertFalse(client.has_format(10))
 
 
 class Retries(Scripted):

@@ -3,7 +3,6 @@
 import json
 import unittest
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 import cv2
@@ -87,25 +86,14 @@ class Hosting(unittest.TestCase):
         self.assertEqual(hosted.anchor.pose, chosen)
         self.assertIn("orientation (0.7071, 0.0, 0.0, 0.7071)", hosted.summary.warnings[-1])
 
-    @mock.patch("anchorhold._transport.Call.features", lambda _: frozenset())
-    def test_before_format_4_a_host_that_fails_leaves_no_anchor(self):
+    def test_a_host_that_fails_leaves_no_anchor_and_a_contributor_may_host(self):
         frames, mine = [with_keypoints(it) for it in self.frames], ah.Filter(tags_all=["failed"])
-
-        def host(client, axes="opengl"):
-            client.host(frames, self.origin, PLACE, axes=axes, tags=["failed"])
-
         with self.assertRaises(ah.InvalidArgument) as raised:
-            host(self.client, "opencv")
+            self.client.host(frames, self.origin, PLACE, axes="opencv", tags=["failed"])
         self.assertEqual(raised.exception.reason, "POSES_INCONSISTENT")
+        self.assertEqual(list(self.client.list_anchors(filter=mine)), [])
         token = self.client.create_token("phone", role="contributor").secret
-        with mock.patch.object(ah.Client, "set_feature_map", side_effect=KeyboardInterrupt):
-            self.assertRaises(KeyboardInterrupt, host, self.client)
-            self.assertEqual(list(self.client.list_anchors(filter=mine)), [])
-            # A contributor may not delete.
-            device = self.enterContext(cluster.shared().client(token=token))
-            self.assertRaises(KeyboardInterrupt, host, device)
-        (left,) = self.client.list_anchors(filter=mine)
-        self.assertLessEqual(left.expire_time, datetime.now(UTC) + timedelta(minutes=15))
+        device = self.enterContext(cluster.shared().client(token=token))
         hosted = device.host(frames, self.origin, PLACE, axes="opengl")
         self.assertEqual((hosted.anchor.expire_time, hosted.summary.warnings), (None, []))
 

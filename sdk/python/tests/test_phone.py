@@ -39,8 +39,8 @@ class Phone(unittest.TestCase):
         self.clock = self.enterContext(mock.patch("anchorhold._resolver.time")).monotonic
         self.clock.return_value = 0
 
-    def connect(self, *script, features=("jpeg", "format-4"), token="t"):
-        self.node = FakeNode(*script, features=features)
+    def connect(self, *script, token="t"):
+        self.node = FakeNode(*script)
         self.addCleanup(self.node.stop)
         return self.enterContext(ah.Client(self.node.address, token=token))
 
@@ -56,18 +56,12 @@ class Phone(unittest.TestCase):
             states.append(seen.get(timeout=120))
         return [state[:2] for state in states]
 
-    def test_frames_are_sent_as_jpeg_only_if_every_node_takes_it(self):
+    def test_frames_are_sent_as_jpeg(self):
         frame = replace(frame_at(0, 64), pixels=np.tile(np.arange(64, dtype=np.uint8), (64, 1)))
         self.connect(FOUND).localize_frame(frame, near=NEAR)
         jpeg = self.node.requests[0].observation.jpeg
         decoded = cv2.imdecode(np.frombuffer(jpeg, np.uint8), cv2.IMREAD_UNCHANGED)
         np.testing.assert_allclose(decoded.astype(int), frame.pixels, atol=3)
-        for features in ["jpeg"], ["format-4"], Fail("UNIMPLEMENTED"):
-            self.connect(FOUND, features=features).localize_frame(frame, near=NEAR)
-            self.assertEqual(self.node.requests[0].observation.pixels, frame.pixels.tobytes())
-        with self.assertRaisesRegex(ah.FailedPrecondition, "or pass pixels"):
-            encoded = replace(frame, pixels=None, jpeg=jpeg)
-            self.connect(FOUND, features=[]).localize_frame(encoded, near=NEAR)
 
     def test_pixels_are_sent_without_an_encoder(self):
         _jpeg.encoder.cache_clear()
@@ -99,7 +93,8 @@ class Phone(unittest.TestCase):
 
     def test_a_large_request_has_a_connection_of_its_own(self):
         """Behind it, a ping of the usual connection would time out on a slow link."""
-        client = self.connect(FOUND, features=[])
+        self.enterContext(mock.patch("anchorhold._jpeg.encoder", lambda: None))
+        client = self.connect(FOUND)
         for side in 2, 500, 2:
             client.localize_frame(frame_at(0, side), near=NEAR)
         before, large, after = self.node.peers

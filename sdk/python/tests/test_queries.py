@@ -33,43 +33,19 @@ class Scripted(unittest.TestCase):
         self.addCleanup(node.stop)
         return self.enterContext(ah.Client([node.address], api_key="ahk_key"))
 
-    def test_nothing_is_sent_that_an_older_node_would_ignore(self):
-        node = FakeNode(pb.ListAnchorsResponse(), features=["format-4", "format-7"])
-        client, tagged = self.connect(node), ah.Filter(expression="tags:*")
-        for call in (
-            lambda: list(client.list_anchors(filter=tagged)),
-            lambda: list(client.list_anchors(order_by="create_time")),
-            lambda: client.nearest(ah.LatLon(0, 0), filter=tagged),
-            lambda: client.watch(filter=tagged),
-            client.count_anchors,
-            lambda: client.list_anchors_page(filter=tagged),
-            client.count_anchors_page,
-        ):
-            self.assertRaisesRegex(ah.FailedPrecondition, "cluster finalize", call)
+    def test_an_empty_expression_is_refused_before_anything_is_sent(self):
+        node = FakeNode(pb.ListAnchorsResponse())
+        client = self.connect(node)
         self.assertRaises(ValueError, client.list_anchors, filter=ah.Filter(expression=""))
         self.assertEqual(node.requests, [])
-        node.features.append("format-8")
-        self.assertEqual(list(client.list_anchors(filter=tagged)), [])
 
-    def test_no_count_is_sent_that_release_0_7_would_misread(self):
-        node = FakeNode(pb.CountAnchorsResponse(), features=["format-8"])
+    def test_the_key_of_a_count_is_sent_as_it_is_given(self):
+        node = FakeNode(pb.CountAnchorsResponse())
         client = self.connect(node)
-        calls = client.count_anchors, client.count_anchors_page
-        simple = {'"Asset Type"': "Asset Type", "'a:b'": "a:b", '"\'s"': "'s"}
-        plain = "Asset Type", '5"', "'a' or 'b'", "''", r"'\d'", "'a'\n"
-        newer = "'\"a\"'", r'"caf\u00e9"'
-        for call in calls:
-            for key, sent in (simple | {it: it for it in plain}).items():
+        for call in client.count_anchors, client.count_anchors_page:
+            for key in "Asset Type", '"Asset Type"', "'\"a\"'", r'"caf\u00e9"':
                 call(group_by=f"properties.{key}")
-                self.assertEqual(node.requests.pop().group_by, f"properties.{sent}")
-            for key in newer:
-                with self.assertRaisesRegex(ah.FailedPrecondition, "cluster finalize"):
-                    call(group_by=f"properties.{key}")
-        self.assertEqual(node.requests, [])
-        node.features.append("format-9")
-        for key in newer:
-            client.count_anchors(group_by=f"properties.{key}")
-            self.assertEqual(node.requests.pop().group_by, f"properties.{key}")
+                self.assertEqual(node.requests.pop().group_by, f"properties.{key}")
 
     def test_the_pages_of_a_count_are_added_up(self):
         def page(count, token, **mean):
@@ -77,7 +53,7 @@ class Scripted(unittest.TestCase):
             return pb.CountAnchorsResponse(count=count, groups=[group], next_page_token=token)
 
         pages = page(3, "next", longitude_deg=8), page(1, "", latitude_deg=4)
-        node = FakeNode(*pages, features=["format-8"])
+        node = FakeNode(*pages)
         counts = self.connect(node).count_anchors(tile_zoom=0)
         self.assertEqual(counts, ah.Counts(4, {"0/0/0": 4}, {"0/0/0": ah.LatLon(1, 6)}))
         self.assertEqual(node.requests[1], pb.CountAnchorsRequest(tile_zoom=0, page_token="next"))

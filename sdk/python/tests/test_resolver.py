@@ -39,12 +39,6 @@ def crowd(request):
     return pb.LocalizeResponse(anchors=anchors, truncated=len(asked) > 32)
 
 
-def old_crowd(request):
-    """The same from a node of 0.2.0."""
-    anchors = [found(id, inlier_keypoints=[1, 2]) for id in (request.anchors.ids or IDS)[:8]]
-    return pb.LocalizeResponse(anchors=anchors, truncated=not request.anchors.ids)
-
-
 class Scripted(unittest.IsolatedAsyncioTestCase):
     def setUp(self):
         self.enterContext(mock.patch("anchorhold._resolver.time")).monotonic.return_value = 0
@@ -79,13 +73,6 @@ class Scripted(unittest.IsolatedAsyncioTestCase):
             resolver.add(frame_at(x))
         asked = [list(it.anchors.ids) for it in self.node.requests]
         self.assertEqual(asked, [["a", "b"], ["b"], ["a", "b"]])
-
-    def test_a_resolver_works_with_a_node_of_0_2_0(self):
-        for query, anchors, calls in ({"anchors": IDS[:32]}, 32, 4), ({"near": NEAR}, 8, 2):
-            resolver = ah.Resolver(self.connect(old_crowd), **query)
-            for _ in range(5):
-                self.assertEqual(resolver.add(frame_at(0)).inliers, 2)
-            self.assertEqual((len(resolver.anchors), len(self.node.requests)), (anchors, calls))
 
     def test_a_reset_forgets_the_results_and_drops_the_frame_in_flight(self):
         def resetting(request):

@@ -30,9 +30,9 @@ def next_token(tokens: list[str]) -> str:
     return tokens.pop(0) if tokens[1:] else tokens[0]
 
 
-def counting(seen, features, prepare=_jpeg.prepare):
+def counting(seen, prepare=_jpeg.prepare):
     widths.append(seen.camera.width)
-    prepare(seen, features)
+    prepare(seen)
 
 
 _jpeg.prepare = counting

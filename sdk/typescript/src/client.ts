@@ -1,12 +1,13 @@
 import type {
-  Anchor, CountAnchorsRequest, ListAnchorsRequest, ListAnchorsResponse, LocatedAnchor, LocateRequest, Methods, WatchRequest, WatchResponse,
+  Anchor, CountAnchorsRequest, ListAnchorsRequest, ListAnchorsResponse, LocatedAnchor, LocateRequest, Methods, Observation, WatchRequest,
+  WatchResponse,
 } from "./api.gen.js";
-import { addPage, type CountPage, type Counts, forEveryNode } from "./count.js";
+import { toBase64 } from "./base64.js";
+import { addPage, type CountPage, type Counts } from "./count.js";
 import { anchorOf } from "./error.js";
-import { Cluster } from "./features.js";
-import type { AnyFrame } from "./frames.js";
+import { type AnyFrame, bareObservation } from "./frames.js";
 import { extendMap, type ExtendOptions, host, type Hosted, type HostOptions } from "./host.js";
-import { builtInEncoder } from "./jpeg.js";
+import { builtInEncoder, type JpegEncoder, toJpeg } from "./jpeg.js";
 import { Mirror, type MirrorQuery } from "./mirror.js";
 import type { XrPose } from "./poses.js";
 import { Resolver, type ResolverOptions, type ResolverQuery } from "./resolver.js";
@@ -26,12 +27,11 @@ export interface WriteOptions extends CallOptions {
  */
 export class Client {
   private readonly transport: Transport;
-  /** @internal */
-  readonly cluster: Cluster;
+  private readonly encoder: JpegEncoder | undefined;
 
   constructor(options: ClientOptions) {
     this.transport = new Transport(options);
-    this.cluster = new Cluster(this.transport, options.encodeJpeg ?? builtInEncoder());
+    this.encoder = options.encodeJpeg ?? builtInEncoder();
   }
 
   /** Calls any unary method. A write without a `requestId` gets one. */
@@ -86,7 +86,7 @@ export class Client {
     const counts: Counts = { count: 0, groups: new Map() };
     let pageToken = request.pageToken;
     do {
-      const page = await this.call("CountAnchors", await forEveryNode(this.cluster, { ...request, pageToken }, options), options);
+      const page = await this.call("CountAnchors", { ...request, pageToken }, options);
       addPage(counts, page);
       pageToken = page.nextPageToken;
     } while (pageToken);
@@ -95,7 +95,7 @@ export class Client {
 
   /** One page of `countAnchors`, with a token as in `listAnchorsPage`. A group can be on several pages, so add them up. */
   async countAnchorsPage(request: Init<CountAnchorsRequest> = {}, options?: CallOptions): Promise<CountPage> {
-    const page = await this.call("CountAnchors", await forEveryNode(this.cluster, request, options), options);
+    const page = await this.call("CountAnchors", request, options);
     const counts: CountPage = { count: 0, groups: new Map(), nextPageToken: page.nextPageToken };
     addPage(counts, page);
     return counts;
@@ -127,12 +127,9 @@ export class Client {
    * Creates `anchor` with a map of the place that `frames` show from an arc around it: see `Capture`. `at` is where
    * the user put it, in the frames' reference space. `anchor.pose` says roughly where that is on Earth or in a
    * local space. Nobody sees the anchor before it has its map, and a call with the same `requestId` creates no other.
-   *
-   * A cluster before format 4 ignores `requestId`. There, if hosting fails or is canceled, the anchor is deleted,
-   * or else expires within 15 minutes.
    */
   host(frames: AnyFrame[], at: XrPose, anchor: Init<Anchor>, options: HostOptions = {}): Promise<Hosted> {
-    return host(this, this.cluster, frames, at, anchor, options);
+    return host(this, frames, at, anchor, options);
   }
 
   /**
@@ -140,13 +137,31 @@ export class Client {
    * of the same session: an error in it enters the map. Fails with ETAG_MISMATCH if the anchor changes meanwhile.
    */
   extendMap(frames: AnyFrame[], at: XrPose, id: string, options: ExtendOptions = {}): Promise<Hosted> {
-    return extendMap(this, this.cluster, frames, at, id, options);
+    return extendMap(this, frames, at, id, options);
   }
 
   /** Finds hosted anchors, and those that are linked to them, in the frames of one tracking session. */
   resolver(query: ResolverQuery, options: ResolverOptions = {}): Resolver {
     this.checkFilters(query);
-    return new (options.device?.resolverClass ?? Resolver)(this, this.cluster, query, options);
+    return new (options.device?.resolverClass ?? Resolver)(this, query, options);
+  }
+
+  /** Whether the cluster is finalized for this data format, or for a later one. A cluster keeps its format, so a node is asked only until it has said yes. */
+  async hasFormat(format: number, options?: CallOptions): Promise<boolean> {
+    if (!Number.isInteger(format)) throw new TypeError("format must be an integer");
+    if (this.transport.format < format) {
+      const { features } = await this.call("GetServerInfo", {}, options) as { features: string[] };
+      this.transport.format = Math.max(this.transport.format, ...features.map((it) => Number(/^format-(\d+)$/.exec(it)?.[1] ?? 0)));
+    }
+    return format <= this.transport.format;
+  }
+
+  /** @internal A frame as it is sent: as JPEG, unless it has none and there is no encoder. */
+  async observation(frame: AnyFrame): Promise<Init<Observation>> {
+    const bare = bareObservation(frame);
+    if (!frame.pixels) return { ...bare, jpeg: toBase64(frame.jpeg) };
+    const jpeg = frame.jpeg ?? (this.encoder && (await toJpeg(frame, this.encoder)).jpeg);
+    return jpeg ? { ...bare, jpeg: toBase64(jpeg) } : { ...bare, pixels: toBase64(frame.pixels) };
   }
 
   /** @internal For queries that are sent later, or that a device answers by itself. */

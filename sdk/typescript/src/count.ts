@@ -1,10 +1,6 @@
-// Prepares the request of a count, and adds up its pages.
+// Adds up the pages of a count.
 
-import type { CountAnchorsRequest, CountAnchorsResponse, LatLon } from "./api.gen.js";
-import type { Cluster } from "./features.js";
-import type { CallOptions, Init } from "./transport.js";
-
-const QUOTED_KEY = /^properties\.(["'])((?:\\["'\\/bfnrtu]|(?!\1)[^\\])+)\1$/;
+import type { CountAnchorsResponse, LatLon } from "./api.gen.js";
 
 export interface Counts {
   count: number;
@@ -16,16 +12,6 @@ export interface Counts {
 export interface CountPage extends Counts {
   /** Empty on the last page, and only there. */
   nextPageToken: string;
-}
-
-/** Release 0.7.0 takes the quotes in `groupBy` as a part of the key. So a simple key loses them, and any other needs format 9. */
-export async function forEveryNode(cluster: Cluster, request: Init<CountAnchorsRequest>, options: CallOptions = {}): Promise<Init<CountAnchorsRequest>> {
-  const key = QUOTED_KEY.exec(request.groupBy ?? "")?.[2];
-  if (key === undefined) return request;
-  const groupBy = `properties.${key}`;
-  if (!key.includes("\\") && !QUOTED_KEY.test(groupBy)) return { ...request, groupBy };
-  await cluster.requireFormat9("grouping by a key that has quotes or escapes", options);
-  return request;
 }
 
 export function addPage(counts: Counts, page: CountAnchorsResponse): void {

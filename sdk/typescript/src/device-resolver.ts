@@ -87,9 +87,8 @@ export class DeviceResolver extends Resolver {
       const { response } = await device.call<Observation>("extract", { request: withoutPixels(frame) }, frame.pixels);
       return super.ask(question, frame, options, response ?? {});
     }
-    const query = { ...question.query, ...question.added, ...question.carried, ...(question.isFirst && { firstSearchOnly: true }) };
     const wanted = question.isSearch && !this.resting ? "always" : "if_maps_lack";
-    const own = await this.onDevice(query, frame, device.status.mayReachNode ? wanted : "never");
+    const own = await this.onDevice(question.query, frame, device.status.mayReachNode ? wanted : "never");
     if (own) return own;
     if (device.mode !== "follow") throw new TypeError("the device module gave no response");
     const { clears } = this.status;

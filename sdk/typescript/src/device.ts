@@ -196,7 +196,7 @@ export class Device {
   }
 
   /**
-   * As `Client.host`. Unless the mode is `follow`, the map is built here and only it is sent, which needs nodes of 0.4.0. The device
+   * As `Client.host`. Unless the mode is `follow`, the map is built here and only it is sent. The device
    * then holds it, unless the mode is `keypoints`.
    */
   async host(frames: AnyFrame[], at: XrPose, anchor: Init<Anchor>, { onProgress, ...options }: BuildOptions = {}): Promise<Hosted> {
@@ -234,7 +234,7 @@ export class Device {
     const [request, { clears }] = [buildRequest(frames, at), this.status];
     const { featureMap: stored, etag } = await this.client.call("GetFeatureMap", { id }, options);
     const built = await build(this.options.module, request, stored, { onProgress, ...options });
-    return this.hold(await storeExtendedMap(this.client, this.client.cluster, id, { ...built, etag }, options), { featureMap: built.featureMap, clears });
+    return this.hold(await storeExtendedMap(this.client, id, { ...built, etag }, options), { featureMap: built.featureMap, clears });
   }
 
   /** Ends the module and the checks. The store keeps the maps. */

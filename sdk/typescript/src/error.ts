@@ -47,7 +47,7 @@ export function isFailure(value: unknown): value is Failure {
   return typeof value === "object" && value !== null && "retry" in value && "outcome" in value;
 }
 
-/** The error in a response. One without advice comes from a proxy, or a node without the JSON API. */
+/** The error in a response. One without advice comes from a proxy. */
 export async function errorOf(response: Response): Promise<AnchorholdError> {
   const [text, { status, url }] = [await response.text(), response];
   let body: unknown;

@@ -56,10 +56,10 @@ export class Found {
     const sightedBefore = this.sighted.size;
     let isWeak = false;
     for (const anchor of anchorsOf(response)) this.store(anchor);
-    for (const { anchor, trackingFromAnchor, trusted, inliers, inlierKeypoints } of response.anchors) {
+    for (const { anchor, trackingFromAnchor, trusted, inliers } of response.anchors) {
       if (anchor && !trusted && inliers >= SIGHTED_INLIERS_MIN && !this.tracks.has(anchor.id)) this.sighted.add(anchor.id);
       if (!trusted || !anchor || !trackingFromAnchor) continue;
-      const result = { anchor, pose: fromTransform(trackingFromAnchor), inliers: inliers || inlierKeypoints.length };
+      const result = { anchor, pose: fromTransform(trackingFromAnchor), inliers };
       const [track, distanceM] = [this.tracks.get(anchor.id), distance(camera.position, result.pose.position)];
       changes.add(track?.add(result, frame, distanceM) ?? "kept");
       isWeak ||= !track && result.inliers < STRONG_INLIERS_MIN;
@@ -112,7 +112,6 @@ function place(anchor: Anchor, ranked: Resolved[]): Linked | undefined {
   return undefined;
 }
 
-/** A node of 0.2.0 sends no `linked`. */
-function anchorsOf({ anchors, linked = [] }: Pick<LocalizeResponse, "anchors"> & Partial<LocalizeResponse>): Anchor[] {
+function anchorsOf({ anchors, linked }: LocalizeResponse): Anchor[] {
   return [...anchors.filter(({ trusted }) => trusted), ...linked].flatMap(({ anchor }) => anchor ?? []);
 }

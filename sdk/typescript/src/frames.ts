@@ -40,7 +40,7 @@ export interface Frame {
 }
 
 /**
- * A frame without pixels, which is sent as it is and needs nodes of 0.3.0. `jpeg` is baseline, gray or color,
+ * A frame without pixels, which is sent as it is. `jpeg` is baseline, gray or color,
  * of the camera's size, and has at most 1 MiB. Its EXIF orientation is ignored.
  */
 export interface JpegFrame extends Omit<Frame, "pixels" | "jpeg"> {
@@ -156,11 +156,4 @@ export function checkedCopy(given: AnyFrame, longerSidePx: number): AnyFrame {
   if (pixels) return { ...rest, pixels: new Uint8Array(pixels), jpeg: jpeg && new Uint8Array(jpeg) };
   if (!(jpeg as unknown)) throw new TypeError("a frame needs pixels or jpeg");
   return { ...rest, jpeg: new Uint8Array(jpeg) };
-}
-
-/** The shortest rotation that turns `gravity` to (0, 0, -1), which is down on Earth and in a local space. */
-export function upright({ x, y, z }: Vector3): Quaternion {
-  const w = Math.hypot(x, y, z) - z;
-  const norm = Math.hypot(x, y, w);
-  return norm < 1e-9 ? HALF_TURN_ABOUT_X : { x: -y / norm, y: x / norm, z: 0, w: w / norm };
 }

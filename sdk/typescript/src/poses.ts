@@ -82,7 +82,7 @@ export function poseByLink(anchor: Anchor, other: Anchor, otherPose: XrPose): Xr
 }
 
 function offset(from: Anchor, to: string): XrPose | undefined {
-  // A node of 0.2.0 sends no `links`.
+  // An app may ask for the pose of an anchor that it has not sent yet.
   const found = (from as Partial<Anchor>).links?.find(({ anchorId }) => anchorId === to);
   return found && fromOffset(found);
 }

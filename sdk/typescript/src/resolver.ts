@@ -2,12 +2,11 @@ import type { Anchor, LocalizeMiss, LocalizeRequest, LocalizeResponse, LocalPose
 import type { Client } from "./client.js";
 import type { Device } from "./device.js";
 import { AnchorholdError } from "./error.js";
-import type { Cluster } from "./features.js";
 import { Found, type Linked } from "./found.js";
 import { type AnyFrame, copyToSend, shrinkToSend } from "./frames.js";
 import { compose, fromOffset, inverse, plain, type XrPose } from "./poses.js";
 import { type Plan, Schedule } from "./schedule.js";
-import { type Carried, NEAR_MISS_INLIERS, type ResolverHint, SearchState } from "./search.js";
+import { NEAR_MISS_INLIERS, type ResolverHint, SearchState } from "./search.js";
 import { sessionFile } from "./session.js";
 import type { Resolved } from "./track.js";
 import type { CallOptions, Init } from "./transport.js";
@@ -36,12 +35,7 @@ export interface ResolverOptions {
 /** One call of `Localize`, but for its frame. */
 export interface Question {
   query: ResolverQuery;
-  /** The fields that need format 4. */
-  added: ResolverQuery;
-  carried: Carried;
   isSearch: boolean;
-  /** A larger frame may follow. */
-  isFirst: boolean;
 }
 
 const SEARCH_INTERVAL_MS = 2000;
@@ -95,7 +89,7 @@ export class Resolver {
   protected state: State;
   protected readonly options: ResolverOptions;
 
-  constructor(private readonly client: Client, private readonly cluster: Cluster, protected readonly query: ResolverQuery, options: ResolverOptions) {
+  constructor(private readonly client: Client, protected readonly query: ResolverQuery, options: ResolverOptions) {
     this.options = { ...options };
     this.state = this.newState();
   }
@@ -213,11 +207,8 @@ export class Resolver {
   }
 
   /** Asks a node about the frame, or about `keypoints` in its place. */
-  protected async ask({ query, added, carried, isFirst }: Question, frame: AnyFrame, options: CallOptions, keypoints?: Init<Observation>): Promise<LocalizeResponse> {
-    const features = await this.cluster.features(options);
-    const observation = keypoints ?? await this.cluster.observation(frame, features);
-    const first = features.hasFormat5 && isFirst && { firstSearchOnly: true };
-    return this.client.call("Localize", { ...query, ...(features.hasFormat4 && added), ...first, ...(features.hasFormat6 && carried), observation }, options);
+  protected async ask({ query }: Question, frame: AnyFrame, options: CallOptions, keypoints?: Init<Observation>): Promise<LocalizeResponse> {
+    return this.client.call("Localize", { ...query, observation: keypoints ?? await this.client.observation(frame) }, options);
   }
 
   /** Learns which of these anchors still exist. */
@@ -246,8 +237,7 @@ export class Resolver {
     const ids = this.idsFor(plan, skipped, state);
     const response = await this.localize(frame, plan, state, { ids, skipped }, options);
     options.signal?.throwIfAborted();
-    // By ids, a node of 0.2.0 does not say that it has left some out.
-    const isCut = response.truncated || response.anchors.length + response.misses.length < (ids?.length ?? 0);
+    const isCut = response.truncated;
     this.misses = response.misses;
     this.warnings = new Map(response.anchors.flatMap(({ anchor, trusted, warning }) => (anchor && !trusted ? [[anchor.id, warning]] : [])));
     // The hint of a refresh may be about an anchor that is found already.
@@ -286,16 +276,18 @@ export class Resolver {
     const skipIds = [...given, ...(ids ? [] : skipped.keys())].slice(0, Math.max(SKIP_IDS_MAX, given.length));
     const added = { skipIds, omitInliers: true, includeLinked: this.query.includeLinked ?? true };
     const prior = ids && (this.query.anchors ? { anchors: { ids } } : { anchors: { ids }, position: undefined, radio: undefined });
-    const [query, { isSearch }, { search }] = [{ ...this.query, ...prior }, plan, state];
-    const call = (sized: AnyFrame): Promise<LocalizeResponse> =>
-      search.exchange(plan.time, (carried) => this.ask({ query, added, carried, isSearch, isFirst: isSearch && sized !== frame }, sized, options));
+    const [query, { isSearch }, { search }] = [{ ...this.query, ...prior, ...added }, plan, state];
+    const call = (sized: AnyFrame): Promise<LocalizeResponse> => {
+      const first = isSearch && sized !== frame && { firstSearchOnly: true };
+      return search.exchange(plan.time, (carried) => this.ask({ query: { ...query, ...first, ...carried }, isSearch }, sized, options));
+    };
     const small = await this.shrink(frame, SMALL_SIDE_PX);
     const response = await call(small);
     const isNear = response.anchors.length > 0 || response.misses.some(({ inliers }) => inliers >= NEAR_MISS_INLIERS);
     return small !== frame && needsLargerFrame(response) && state.schedule.takeLarge(plan, isNear) ? call(frame) : response;
   }
 
-  /** Stores all anchors that link to these, and returns their ids. Release 0.3.0 lists none for a token for known ids. */
+  /** Stores all anchors that link to these, and returns their ids. A listing that fails does not fail the frame. */
   private async listLinked(anchors: Anchor[], found: Found, options: CallOptions): Promise<Set<string>> {
     const listed = new Set<string>();
     for (const { id, pose: { geo, local } = {} } of anchors) {

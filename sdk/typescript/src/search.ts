@@ -5,7 +5,7 @@ import type { LocalizeResponse } from "./api.gen.js";
 /** What the user can do so that an anchor is found. */
 export type ResolverHint = "look_around" | "move_closer" | "move_sideways" | "done";
 
-/** The fields of a request that need format 6. */
+/** The fields of a request that join its frame to the earlier ones. */
 export interface Carried {
   timeS: number;
   evidence: string | undefined;
@@ -37,16 +37,15 @@ export class SearchState {
 
   /** Takes progress and hint from the response to a search. */
   advise(response: LocalizeResponse): void {
-    const hint = HINTS[response.hint ?? ""];
-    [this.hint, this.progress] = hint ? [hint, response.progress ?? 0] : estimate(response);
+    const hint = HINTS[response.hint];
+    [this.hint, this.progress] = hint ? [hint, response.progress] : estimate(response);
   }
 }
 
-/** For a node of 0.4.0, and for frames that cannot add evidence. */
+/** For frames that cannot add evidence. */
 function estimate({ anchors, misses }: LocalizeResponse): [ResolverHint, number] {
   const untrusted = anchors.filter(({ trusted }) => !trusted);
-  // A result of 0.2.0 has no count.
-  const inliers = Math.max(0, ...(untrusted.length > 0 ? untrusted : misses).map((it) => it.inliers || 0));
+  const inliers = Math.max(0, ...(untrusted.length > 0 ? untrusted : misses).map((it) => it.inliers));
   const progress = Math.min(inliers / ESTIMATE_INLIERS, ESTIMATE_MAX);
   if (untrusted.length > 0) return ["move_sideways", progress];
   return inliers >= NEAR_MISS_INLIERS ? ["move_closer", progress] : ["look_around", 0];

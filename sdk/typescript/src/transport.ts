@@ -72,8 +72,6 @@ const IS_BROWSER = "document" in globalThis || "importScripts" in globalThis;
 /** The slowest uplink that requests get time for: 256 kbit/s. */
 const BYTES_PER_MS_MIN = 32;
 const GZIP_ABOVE_BYTES = 16 * 1024;
-/** How long it is remembered that nodes lack a feature. */
-export const RECHECK_MS = 300_000;
 const PAUSE_MS_MIN = 20;
 const PAUSE_MS_MAX = 1000;
 const CLUSTER_ID = "anchorhold-cluster-id";
@@ -133,9 +131,6 @@ function http1Options(): { dispatcher?: Dispatcher } {
   return { dispatcher: { dispatch, isMockActive: current.isMockActive === true || legacy.isMockActive } };
 }
 
-/** The answer of a node of 0.2.0 to a compressed request. */
-class UnsupportedMediaType extends AnchorholdError {}
-
 function buildsMap(method: keyof Methods): boolean {
   return method === "BuildMap" || method === "HostAnchor";
 }
@@ -164,6 +159,8 @@ export class Transport {
   readonly retries: boolean;
   /** Whether the only way past a silent node is another connection to the same address. */
   readonly redials: boolean;
+  /** The highest data format that a node of the client's cluster has listed. */
+  format = 0;
   private readonly hedging = new Hedging();
   private readonly endpoints: string[];
   /** Calls stay with one node until it fails. Any node forwards a call to its shard's leader. */
@@ -173,8 +170,6 @@ export class Transport {
   private cluster: string | null = null;
   /** The bodies of all open calls. They share one uplink, so a small call may have to wait for a large one. */
   private bytesInFlight = 0;
-  /** Until when requests are not compressed. */
-  private plainUntil = -Infinity;
   readonly #options: ClientOptions;
 
   constructor(options: ClientOptions) {
@@ -204,7 +199,8 @@ export class Transport {
     const given = (request as { requestId?: string }).requestId;
     const requestId = effect === "write" ? (given === undefined || given === "" ? newRequestId() : given) : undefined;
     const body = new TextEncoder().encode(JSON.stringify({ ...request, requestId }, finiteNumbers));
-    const packed = body.length > GZIP_ABOVE_BYTES && performance.now() >= this.plainUntil ? await gzip(body) : undefined;
+    const packed = body.length > GZIP_ABOVE_BYTES ? await gzip(body) : undefined;
+    const headers = { "content-type": "application/json", ...(packed && { "content-encoding": "gzip" }) };
     const bytes = (packed ?? body).length;
     this.bytesInFlight += bytes;
     const usualMs = Math.min((buildsMap(method) ? BUILD_TIMEOUT_MS : TIMEOUT_MS) + this.uploadMs(), TIMEOUT_MS_MAX);
@@ -212,7 +208,7 @@ export class Transport {
     const needsAllTime = buildsMap(method) || effect === "once" || !this.retries;
     try {
       return await this.run(method, { ...options, timeoutMs: options.timeoutMs ?? this.timeoutMs ?? usualMs }, async (send): Promise<unknown> => {
-        return (await this.post(send, body, packed, needsAllTime ? Infinity : ATTEMPT_MS + this.uploadMs())).json();
+        return (await send(packed ?? body, headers, needsAllTime ? Infinity : ATTEMPT_MS + this.uploadMs())).json();
       });
     } catch (error) {
       if (error instanceof AnchorholdError) error.requestId = requestId;
@@ -262,7 +258,7 @@ export class Transport {
       if (!tried.report || rankOf(result) >= rankOf(tried.report)) tried.report = result;
       if (retry === "new_credential") this.#credential.discard(fetching);
       // As after a restore into new nodes at the old addresses.
-      if (result.metadata.cluster_id && tried.foreign.add(endpoint).size === this.endpoints.length) this.cluster = null;
+      if (result.metadata.cluster_id && tried.foreign.add(endpoint).size === this.endpoints.length) [this.cluster, this.format] = [null, 0];
       const maySend = this.retries && !(effect === "once" && tried.mayHaveApplied);
       const pauseMs = maySend ? this.nextAttempt(endpoint, result, tried) : undefined;
       if (pauseMs === undefined) throw final(result);
@@ -281,16 +277,6 @@ export class Transport {
     return this.bytesInFlight / BYTES_PER_MS_MIN;
   }
 
-  private async post(send: Send, body: BodyInit, packed: BodyInit | undefined, timeMs: number): Promise<Response> {
-    const headers = { "content-type": "application/json" };
-    if (!packed || performance.now() < this.plainUntil) return send(body, headers, timeMs);
-    return send(packed, { ...headers, "content-encoding": "gzip" }, timeMs).catch((error: unknown) => {
-      if (!(error instanceof UnsupportedMediaType)) throw error;
-      this.plainUntil = performance.now() + RECHECK_MS;
-      return send(body, headers, timeMs);
-    });
-  }
-
   private async once<T>(call: Target, attempt: (send: Send) => Promise<T>): Promise<T | AnchorholdError> {
     const timeout = new AbortController();
     let timer: ReturnType<typeof setTimeout> | undefined;
@@ -307,7 +293,6 @@ export class Transport {
       const post = async (lost?: AbortSignal): Promise<Response> => {
         const signal = AbortSignal.any([timeout.signal, call.signal, lost].filter((it) => it !== undefined));
         const answer = await fetch(call.url, { method: "POST", headers, body, signal, redirect: "error", ...http1Options() });
-        if (answer.status === 415) throw new UnsupportedMediaType((await errorOf(answer)).failure);
         if (!answer.ok) throw await errorOf(answer);
         return answer;
       };

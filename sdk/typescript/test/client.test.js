@@ -3,12 +3,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Client, frameFromView, fromBase64, grayFromRgba, intrinsicsFromProjection, shrink, toBase64 } from "../dist/index.js";
-import { ANCHOR, BROKEN, fail, frameAt, ORIGIN, scripted } from "./scripted.js";
+import { ANCHOR, BROKEN, fail, frameAt, localized, ORIGIN, scripted } from "./scripted.js";
 
 const NO_LEADER = fail("NO_LEADER", "any_node", "not_applied");
 const EXPIRED = fail("CREDENTIAL_EXPIRED", "new_credential", "not_applied");
 const FULL = fail("QUOTA_EXCEEDED", "never", "not_applied");
-const OLD = { features: [] };
 
 test("an outcome stays unknown until an answer settles it", async (t) => {
   for (const [script, outcomeUnknown] of [
@@ -74,26 +73,26 @@ test("a token function that lacks a network is called again until the timeout", 
   await assert.rejects(offline.client.getAnchor("a"), /no token: Failed to fetch/);
 });
 
-test("before format 4, a failed or canceled host leaves no anchor without a map", async (t) => {
-  for (const isCanceled of [false, true]) {
-    const canceling = new AbortController();
-    const created = (response) => {
-      if (isCanceled) canceling.abort();
-      response.end(JSON.stringify(ANCHOR));
-    };
-    const { client, requests } = await scripted(t, [{ summary: {} }, created, FULL], OLD);
-    const hosting = client.host([frameAt(0)], ORIGIN, {}, { signal: canceling.signal });
-    await assert.rejects(hosting, isCanceled ? { name: "AbortError" } : { metadata: { anchor_id: "a" } });
-    assert.ok(requests[1].body.anchor.expireTime);
-    assert.deepEqual([requests.at(-1).method, requests.at(-1).body.id], ["DeleteAnchor", "a"]);
-  }
+const NINE = { features: ["format-8", "format-9", "jpeg"] };
+const TEN = { features: ["format-10", "format-9", "jpeg"] };
+
+test("a node is asked for a format until it has said yes", async (t) => {
+  const { client, requests } = await scripted(t, [NINE, (response) => response.writeHead(404).end("no such path"), TEN]);
+  assert.deepEqual([await client.hasFormat(10), await client.hasFormat(9)], [false, true]);
+  await assert.rejects(client.hasFormat(10), /HTTP 404/);
+  assert.deepEqual([await client.hasFormat(10), await client.hasFormat(10)], [true, true]);
+  await assert.rejects(client.hasFormat("format-10"), /must be an integer/);
+  assert.deepEqual(requests.map((it) => it.method), Array(3).fill("GetServerInfo"));
 });
 
-test("hosting never brings an expiry forward", async (t) => {
-  const { client, requests } = await scripted(t, [{ summary: {} }, ANCHOR], OLD);
-  const expireTime = new Date(Date.now() + 60_000).toISOString();
-  await client.host([frameAt(0)], ORIGIN, { expireTime });
-  assert.deepEqual([requests[1].body.anchor.expireTime, requests[3].body.anchor.expireTime], [expireTime, expireTime]);
+test("the format is forgotten with its cluster", async (t) => {
+  const restored = (response) => response.writeHead(503).end(JSON.stringify({
+    code: "unavailable", message: "scripted", reason: "WRONG_CLUSTER", retry: "other_node", outcome: "not_applied", metadata: { cluster_id: "b" },
+  }));
+  const { client } = await scripted(t, [TEN, restored, ANCHOR, NINE]);
+  assert.equal(await client.hasFormat(10), true);
+  await client.getAnchor("a");
+  assert.equal(await client.hasFormat(10), false);
 });
 
 test("BuildMap gets the whole time of the call", async (t) => {
@@ -104,10 +103,7 @@ test("BuildMap gets the whole time of the call", async (t) => {
 });
 
 test("a resolver sends keyframes and keeps the best of five trusted results", async (t) => {
-  const found = (inliers, trusted = true) => ({
-    misses: [],
-    anchors: [{ ...ANCHOR, trusted, trackingFromAnchor: ORIGIN, inlierKeypoints: Array(inliers).fill(0) }],
-  });
+  const found = (inliers, trusted = true) => localized({ anchors: [{ ...ANCHOR, trusted, trackingFromAnchor: ORIGIN, inliers }] });
   const { client, requests } = await scripted(t, [found(99, false), found(50), found(20)]);
   t.mock.method(performance, "now", () => 0);
   const [resolver, best] = [client.resolver({}), []];
@@ -119,22 +115,17 @@ test("a resolver sends keyframes and keeps the best of five trusted results", as
 
 const IDS = Array.from({ length: 64 }, (_, index) => `id${index}`);
 
-/** A node that sees all of `IDS`, and answers for the first 32. A node of 0.2.0 answers for 8. */
-const crowd = (isOld) => (response, { anchors, skipIds, omitInliers, includeLinked }) => {
-  if (isOld && (skipIds || omitInliers || includeLinked)) {
-    const message = "request: unrecognized field name 'skipIds' at line 1 column 42";
-    return response.writeHead(400).end(JSON.stringify({ code: "invalid_argument", message, retry: "never", outcome: "not_applied" }));
-  }
+/** A node that sees all of `IDS`, and answers for the first 32. */
+const crowd = (response, { anchors, skipIds }) => {
   const asked = (anchors?.ids ?? IDS).map((id) => id.replace("alias:", "").toLowerCase()).filter((id) => !skipIds?.includes(id));
-  const inliers = isOld ? { inlierKeypoints: [1, 2] } : { inliers: 2, inlierKeypoints: [] };
-  const found = asked.slice(0, isOld ? 8 : 32).map((id) => ({ anchor: { id, alias: id }, trusted: true, trackingFromAnchor: ORIGIN, ...inliers }));
-  response.end(JSON.stringify({ anchors: found, misses: [], truncated: isOld ? !anchors : asked.length > 32 }));
+  const found = asked.slice(0, 32).map((id) => ({ anchor: { id, alias: id }, trusted: true, trackingFromAnchor: ORIGIN, inliers: 2 }));
+  response.end(JSON.stringify(localized({ anchors: found, truncated: asked.length > 32 })));
 };
 
 test("a resolver asks for the rest at once, and then refreshes in turns", async (t) => {
   t.mock.method(performance, "now", () => 0);
   const named = IDS.map((id, index) => (index % 2 ? `alias:${id}` : id.toUpperCase()));
-  const read = (response, body) => (body.ids ? response.end('{"results": []}') : crowd(false)(response, body));
+  const read = (response, body) => (body.ids ? response.end('{"results": []}') : crowd(response, body));
   for (const [query, asked, expected] of [
     [{ anchors: { ids: named } }, (body) => body.anchors.ids, [named, named.slice(32), named.slice(32), named]],
     [{ position: {} }, (body) => body.skipIds, [[], IDS.slice(0, 32), IDS.slice(0, 32), IDS, []]],
@@ -150,7 +141,7 @@ test("a resolver asks for the rest at once, and then refreshes in turns", async 
 
 test("an anchor that is out of view does not keep the others from being refreshed", async (t) => {
   t.mock.method(performance, "now", () => 0);
-  const nothing = { anchors: [], misses: [{ anchorId: "b", reason: "MISS_REASON_TOO_FEW_MATCHES" }] };
+  const nothing = localized({ misses: [{ anchorId: "b", reason: "MISS_REASON_TOO_FEW_MATCHES", inliers: 0 }] });
   const found = { ...nothing, anchors: [{ ...ANCHOR, trusted: true, trackingFromAnchor: ORIGIN, inliers: 9 }] };
   const { client, requests } = await scripted(t, [found, nothing, found]);
   const resolver = client.resolver({ anchors: { ids: ["a", "b"] } });
@@ -160,28 +151,15 @@ test("an anchor that is out of view does not keep the others from being refreshe
 
 test("a pose that is not trusted gives its warning", async (t) => {
   const untrusted = { ...ANCHOR, trusted: false, warning: "it repeats", trackingFromAnchor: ORIGIN, inliers: 9 };
-  const { client } = await scripted(t, [{ anchors: [untrusted], misses: [] }]);
+  const { client } = await scripted(t, [localized({ anchors: [untrusted] })]);
   const resolver = client.resolver({ position: {} });
   assert.deepEqual([await resolver.add(frameAt(0)), [...resolver.warnings]], [[], [["a", "it repeats"]]]);
-});
-
-test("a resolver works with nodes of 0.2.0", async (t) => {
-  t.mock.method(performance, "now", () => 0);
-  for (const [script, query, anchors, calls] of [
-    [[crowd(true)], { anchors: { ids: IDS.slice(0, 32) } }, 32, 4],
-    [[crowd(true)], { position: {} }, 8, 2],
-  ]) {
-    const { client, requests } = await scripted(t, script, OLD);
-    const resolver = client.resolver(query);
-    for (let frame = 0; frame < 5; frame++) await resolver.add(frameAt(0));
-    assert.deepEqual([resolver.anchors.length, resolver.anchors[0].inliers, requests.length], [anchors, 2, calls]);
-  }
 });
 
 test("a reset forgets the results and drops the frame in flight", async (t) => {
   let arrived;
   const hanging = new Promise((resolve) => (arrived = resolve));
-  const { client, requests } = await scripted(t, [crowd(false), arrived, crowd(false)]);
+  const { client, requests } = await scripted(t, [crowd, arrived, crowd]);
   const resolver = client.resolver({ anchors: { ids: IDS } });
   await resolver.add(frameAt(0));
   const dropped = resolver.add(frameAt(0));
@@ -226,23 +204,13 @@ test("images and projections of WebXR are converted", () => {
   assert.deepEqual(fromBase64(toBase64(bytes)), bytes);
 });
 
-test("no count is sent that release 0.7.0 would misread", async (t) => {
-  const features = ["format-6", "format-8"];
-  const { client, requests } = await scripted(t, [{ count: "0", groups: [], nextPageToken: "" }], { features });
-  const plain = ["Asset Type", '5"', "'a' or 'b'", "''", "'\\d'", "'a'\n"].map((key) => [key, key]);
-  const newer = [`'"a"'`, '"caf\\u00e9"'];
+test("the key of a count is sent as it is given", async (t) => {
+  const { client, requests } = await scripted(t, [{ count: "0", groups: [], nextPageToken: "" }]);
   for (const method of ["countAnchors", "countAnchorsPage"]) {
-    for (const [key, sent] of [['"Asset Type"', "Asset Type"], ["'a:b'", "a:b"], [`"'s"`, "'s"], ...plain]) {
+    for (const key of ["Asset Type", '"Asset Type"', `'"a"'`, '"caf\\u00e9"']) {
       await client[method]({ groupBy: `properties.${key}` });
-      assert.equal(requests.pop().body.groupBy, `properties.${sent}`);
+      assert.equal(requests.pop().body.groupBy, `properties.${key}`);
     }
-    for (const key of newer) await assert.rejects(client[method]({ groupBy: `properties.${key}` }), { reason: "NOT_FINALIZED" });
-  }
-  assert.deepEqual(requests, []);
-  features.push("format-9");
-  for (const key of newer) {
-    await client.countAnchors({ groupBy: `properties.${key}` });
-    assert.equal(requests.pop().body.groupBy, `properties.${key}`);
   }
 });
 

@@ -3,11 +3,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Capture, fromBase64, toBase64, toJpeg } from "../dist/index.js";
-import { ANCHOR, BROKEN, fail, frameAt, ORIGIN, scripted } from "./scripted.js";
+import { ANCHOR, BROKEN, fail, frameAt, localized, ORIGIN, scripted } from "./scripted.js";
 
 const JPEG = Uint8Array.of(0xff, 0xd8, 1);
-const FOUND = { anchors: [{ ...ANCHOR, trusted: true, trackingFromAnchor: ORIGIN, inliers: 9 }], misses: [] };
-const missed = (reason) => ({ anchors: [], misses: [{ reason: `MISS_REASON_${reason}` }] });
+const FOUND = localized({ anchors: [{ ...ANCHOR, trusted: true, trackingFromAnchor: ORIGIN, inliers: 9 }] });
+const missed = (reason) => localized({ misses: [{ reason: `MISS_REASON_${reason}`, inliers: 0 }] });
 const widths = (requests) => requests.map(({ body }) => body.observation?.camera.width ?? body.ids.join());
 
 function clock(t) {
@@ -16,25 +16,15 @@ function clock(t) {
   return time;
 }
 
-test("frames are sent as JPEG only if every node takes it", async (t) => {
-  const refusing = (response) => response.writeHead(404).end("no such path");
-  for (const [features, field] of [[["jpeg", "format-4"], "jpeg"], [["jpeg"], "pixels"], [["format-4"], "pixels"], [refusing, "pixels"]]) {
-    const { client, requests } = await scripted(t, [FOUND], { features, encodeJpeg: (...given) => (given[3] === 70 ? JPEG : null) });
-    await client.resolver({}).add(frameAt(0));
+test("frames are sent as JPEG if they have one or there is an encoder", async (t) => {
+  const [encoder, encoded] = [(...given) => (given[3] === 70 ? JPEG : null), await toJpeg(frameAt(0), () => JPEG)];
+  for (const [frame, encodeJpeg, field] of [[frameAt(0), encoder, "jpeg"], [encoded, undefined, "jpeg"], [frameAt(0), undefined, "pixels"]]) {
+    const { client, requests } = await scripted(t, [FOUND], { encodeJpeg });
+    await client.resolver({}).add(frame);
     const { jpeg, pixels } = requests[0].body.observation;
     assert.deepEqual([jpeg, pixels], field === "jpeg" ? [toBase64(JPEG), undefined] : [undefined, "AAAAAA=="]);
   }
   await assert.rejects(toJpeg(frameAt(0)), /pass an encoder/);
-});
-
-test("an upgrade of the cluster is noticed", async (t) => {
-  const [time, features] = [clock(t), []];
-  const { client, requests } = await scripted(t, [FOUND], { features });
-  for (time.ms of [0, 1000, 400_000]) {
-    await client.resolver({}).add(await toJpeg(frameAt(0), () => JPEG));
-    features.push("jpeg", "format-4");
-  }
-  assert.deepEqual(requests.map(({ body }) => "jpeg" in body.observation), [false, false, true]);
 });
 
 test("the image is copied before anything is awaited", async (t) => {
@@ -45,11 +35,10 @@ test("the image is copied before anything is awaited", async (t) => {
   assert.deepEqual(requests.map(({ body }) => [...fromBase64((body.observation ?? body.frames[0]).pixels)]), [[0, 0, 0, 0], [0, 0, 0, 0]]);
 });
 
-test("a large body is compressed until a node refuses that", async (t) => {
-  const { client, requests } = await scripted(t, [ANCHOR, ANCHOR, (response) => response.writeHead(415).end(), ANCHOR]);
-  for (const length of [16_000, 17_000, 17_000, 17_000]) await client.createAnchor({ alias: "x".repeat(length) });
-  assert.deepEqual(requests.map((it) => it.headers["content-encoding"]), [undefined, "gzip", "gzip", undefined, undefined]);
-  assert.deepEqual(requests[3].body, requests[2].body);
+test("a large body is compressed", async (t) => {
+  const { client, requests } = await scripted(t, [ANCHOR]);
+  for (const length of [16_000, 17_000]) await client.createAnchor({ alias: "x".repeat(length) });
+  assert.deepEqual(requests.map((it) => [it.headers["content-encoding"], it.body.anchor.alias.length]), [[undefined, 16_000], ["gzip", 17_000]]);
 });
 
 test("hosting is one call, and it and other calls get time for its upload", async (t) => {
@@ -73,7 +62,7 @@ test("hosting is one call, and it and other calls get time for its upload", asyn
 });
 
 test("a frame is sent small, and again large if that may help", async (t) => {
-  const untrusted = { anchors: [{ ...ANCHOR, trusted: false }], misses: [] };
+  const untrusted = localized({ anchors: [{ ...ANCHOR, trusted: false, inliers: 0 }] });
   for (const [answer, expected] of [[FOUND, [320]], [missed("TOO_FEW_MATCHES"), [320, 640]], [untrusted, [320, 640]], [missed("NO_CANDIDATES"), [320]]]) {
     const { client, requests } = await scripted(t, [answer, FOUND]);
     await client.resolver({}).add(frameAt(0, 960));
@@ -95,27 +84,24 @@ test("a resting resolver sends a frame every 10 s or 2 m, or when it is asked to
   assert.throws(() => client.resolver({}, { restIntervalMs: NaN }), /0 or more/);
 });
 
-test("evidence goes back until a refresh, a jump or a reset, and only to nodes that know it", async (t) => {
+test("evidence goes back until a refresh, a jump or a reset", async (t) => {
   const [time, evidence] = [clock(t), "AQ=="];
   const miss = { ...missed("TOO_FEW_MATCHES"), evidence, hint: "RESOLVE_HINT_MOVE_CLOSER", progress: 0.5 };
-  const at = (x) => ({ anchors: [{ ...FOUND.anchors[0], trackingFromAnchor: frameAt(x).pose }], misses: [], evidence });
+  const at = (x) => localized({ anchors: [{ ...FOUND.anchors[0], trackingFromAnchor: frameAt(x).pose }], evidence });
   const expected = [[0], [0, evidence], [10, evidence], [20, evidence], [30, evidence], [40], [50], [60]];
-  for (const isNew of [true, false]) {
-    const { client, requests } = await scripted(t, [miss, miss, at(0), at(1)], { features: [isNew ? "format-6" : "format-5"] });
-    const resolver = client.resolver({ anchors: { ids: ["a"] } });
-    for (time.ms = 0; time.ms <= 60_000; time.ms += 10_000) {
-      if (time.ms === 50_000) resolver.refresh();
-      if (time.ms === 60_000) resolver.reset();
-      await resolver.add(frameAt(0, 640));
-      assert.deepEqual([resolver.hint, resolver.progress], time.ms === 0 ? ["move_closer", 0.5] : ["done", 1]);
-    }
-    const sent = requests.map(({ body }) => [body.timeS, body.evidence].filter((it) => it !== undefined));
-    assert.deepEqual(sent, expected.map((it) => (isNew ? it : [])));
+  const { client, requests } = await scripted(t, [miss, miss, at(0), at(1)]);
+  const resolver = client.resolver({ anchors: { ids: ["a"] } });
+  for (time.ms = 0; time.ms <= 60_000; time.ms += 10_000) {
+    if (time.ms === 50_000) resolver.refresh();
+    if (time.ms === 60_000) resolver.reset();
+    await resolver.add(frameAt(0, 640));
+    assert.deepEqual([resolver.hint, resolver.progress], time.ms === 0 ? ["move_closer", 0.5] : ["done", 1]);
   }
+  assert.deepEqual(requests.map(({ body }) => [body.timeS, body.evidence].filter((it) => it !== undefined)), expected);
 });
 
 test("a refresh also drops the evidence of the frame in flight", async (t) => {
-  const { client, requests } = await scripted(t, [{ ...FOUND, evidence: "AQ==" }], { features: ["format-6"] });
+  const { client, requests } = await scripted(t, [{ ...FOUND, evidence: "AQ==" }]);
   const resolver = client.resolver({});
   const inFlight = resolver.add(frameAt(0));
   resolver.refresh();

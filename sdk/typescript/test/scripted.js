@@ -11,6 +11,8 @@ export const fail = (reason, retry, outcome) => (response) => {
   response.writeHead(503).end(JSON.stringify({ code: "unavailable", message: "scripted", reason, retry, outcome }));
 };
 export const ANCHOR = { anchor: { id: "a" } };
+/** A response of `Localize`. A node also sends the lists that are empty. */
+export const localized = (fields) => ({ anchors: [], misses: [], linked: [], ...fields });
 export const ORIGIN = { position: { x: 0, y: 0, z: 0 }, orientation: { x: 0, y: 0, z: 0, w: 1 } };
 export const frameAt = (x, side = 2) => ({
   pixels: new Uint8Array(side * side),
@@ -18,12 +20,11 @@ export const frameAt = (x, side = 2) => ({
   pose: { ...ORIGIN, position: { x, y: 0, z: 0 } },
 });
 
-/** Each request takes the next step, and the last one repeats. `GetServerInfo` lists `features`, or is answered by it. */
-export async function scripted(t, script, { features = ["jpeg", "format-4"], ...options } = {}) {
+/** Each request takes the next step, and the last one repeats. */
+export async function scripted(t, script, options = {}) {
   const requests = [];
   const server = createServer(async (request, response) => {
     const [bytes, { headers }, method] = [await buffer(request), request, request.url.split("/").pop()];
-    if (method === "GetServerInfo") return Array.isArray(features) ? response.end(JSON.stringify({ features })) : features(response);
     const body = JSON.parse(headers["content-encoding"] ? gunzipSync(bytes) : bytes.subarray(method === "Watch" ? 5 : 0));
     requests.push({ method, headers, body });
     const step = script.length > 1 ? script.shift() : script[0];

@@ -65,9 +65,6 @@ class AnchorCalls:
             audience=audience,
             links=links,
         )
-        return self._create(new, request_id)
-
-    def _create(self, new: NewAnchor, request_id: RequestId) -> Anchor:
         request = pb.CreateAnchorRequest(
             anchor=_wire.new_anchor(new), request_id=_check.request_id(request_id)
         )

@@ -377,6 +377,7 @@ class AsyncClient:
     block_subject = _awaitable(Client.block_subject)
     unblock_subject = _awaitable(Client.unblock_subject)
     erase_subject = _awaitable(Client.erase_subject)
+    has_format = _awaitable(Client.has_format)
 
 
 class AsyncSession(AsyncClient):

@@ -29,8 +29,8 @@ class ClusterChoice:
         self._chosen: str | None = None
         # Addresses whose last response came from another cluster.
         self._foreign: set[str] = set()
-        # What a node of the chosen cluster has listed last, and when.
-        self.features: tuple[frozenset[str], float] | None = None
+        # The highest data format that a node of the chosen cluster has listed.
+        self.format = 0
 
     def metadata(self) -> tuple[tuple[str, str], ...]:
         chosen = self._chosen
@@ -48,7 +48,7 @@ class ClusterChoice:
             self._foreign.add(node.address)
             if self._foreign.issuperset(endpoints):
                 _log.warning("all endpoints belong to another cluster now, which is used instead")
-                self._chosen, self._foreign, self.features = None, set(), None
+                self._chosen, self._foreign, self.format = None, set(), 0
 
     def in_other_cluster(self, refusing: Node, nodes: list[Node], timeout_s: float) -> Node | None:
         """A node of another cluster than one that does not know the credential."""

@@ -296,8 +296,8 @@ class Device:
     ) -> Hosted:
         """As `Client.host`. Unless the mode is `follow`, only a map is sent, which is built here.
 
-        That needs nodes of 0.4.0. `on_progress` gets the share of the device's work that is done.
-        The device then holds the map, unless the mode is `keypoints`.
+        `on_progress` gets the share of the device's work that is done. The device then holds the
+        map, unless the mode is `keypoints`.
         """
         clears, given = self._clears, (frames, tracking_from_anchor)
         if self.mode != "follow":

@@ -8,15 +8,7 @@ from typing import Literal, TypeAlias
 from anchorhold import _check, _localization, _pixels, _rigid, _wire
 from anchorhold._localization import Array, Camera, DescriptorKind, Transform
 from anchorhold._rigid import Vector
-from anchorhold._types import (
-    UNSET_ORIENTATION,
-    Anchor,
-    GeoPose,
-    LocalPose,
-    NewAnchor,
-    Pose,
-    Quaternion,
-)
+from anchorhold._types import UNSET_ORIENTATION, Anchor, NewAnchor, Pose, Quaternion
 from anchorhold.v1 import localization_service_pb2 as pb
 from anchorhold.v1.anchor_service_pb2 import SetFeatureMapRequest
 
@@ -53,7 +45,7 @@ class Frame:
             as JPEG if Pillow or OpenCV is installed. `host` and a `Resolver` shrink them to 640 a
             side, and other calls do so above a megapixel. A node keeps no pixel.
         jpeg: A baseline JPEG, gray or color, of the camera's size and at most 1 MiB. It is sent as
-            it is, and needs nodes of 0.3.0. Its EXIF orientation is ignored.
+            it is. Its EXIF orientation is ignored.
         keypoints: With `descriptors`, `kind` and `pixel_offset` as in `Client.localize`, the
             strongest first. The image then stays on the device.
         gravity: The direction in which things fall, along the axes of `tracking_from_camera`. With
@@ -326,14 +318,6 @@ def _leveled(orientation: Quaternion, gravity: Vector) -> tuple[Quaternion, floa
     heading, sin = math.atan2(x, -y), math.sin(tilt / 2)
     turn = Quaternion(math.cos(heading) * sin, math.sin(heading) * sin, 0.0, math.cos(tilt / 2))
     return _rigid.multiply(turn, orientation), math.degrees(tilt)
-
-
-def upright(pose: Pose, summary: MapSummary) -> Pose:
-    """The pose, turned upright by the map's gravity unless the caller has given an orientation."""
-    is_unset = isinstance(pose, GeoPose | LocalPose) and pose.orientation is UNSET_ORIENTATION
-    if not is_unset or summary.gravity is None:
-        return pose
-    return replace(pose, orientation=_leveled(pose.orientation, summary.gravity)[0])
 
 
 def tilt_warnings(summary: MapSummary, pose: Pose) -> list[str]:

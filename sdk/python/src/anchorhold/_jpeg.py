@@ -7,8 +7,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, TypeAlias
 
-from anchorhold._errors import make_error
-from anchorhold._features import FORMAT_4, JPEG
 from anchorhold.v1 import localization_service_pb2 as pb
 
 Encoder: TypeAlias = Callable[[bytes, int, int], bytes]
@@ -36,13 +34,7 @@ def encoder() -> Encoder | None:
     return None
 
 
-def prepare(seen: pb.Observation, features: frozenset[str]) -> None:
-    """Replaces pixels by a JPEG if every node takes one.
-
-    Before format 4 a call may reach a node of 0.2.0, whatever the node that was asked says.
-    """
-    if seen.jpeg and not features & {JPEG, FORMAT_4}:
-        message = "a JPEG frame needs nodes of release 0.3.0: upgrade them, or pass pixels"
-        raise make_error("FAILED_PRECONDITION", "NOT_FINALIZED", message)
-    if seen.pixels and features >= {JPEG, FORMAT_4} and (encode := encoder()):
+def prepare(seen: pb.Observation) -> None:
+    """Replaces pixels by a JPEG if there is an encoder."""
+    if seen.pixels and (encode := encoder()):
         seen.jpeg, seen.pixels = encode(seen.pixels, seen.camera.width, seen.camera.height), b""

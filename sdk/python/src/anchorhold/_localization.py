@@ -126,7 +126,7 @@ class LocalizedAnchor:
         inliers: How many keypoints agree with the pose, also with `omit_inliers`.
         warning: Why the pose is not trusted, and what to do. Empty if it is trusted.
         descriptor_kind: The part of the map in which the pose was found: "root_sift", "orb" or
-            "aliked_t16". Empty from a node of 0.2.0.
+            "aliked_t16".
     """
 
     anchor: Anchor
@@ -338,8 +338,7 @@ def _read_found(found: pb.LocalizedAnchor) -> LocalizedAnchor:
         tracking_from_anchor=_read_transform(found.tracking_from_anchor) if is_tracked else None,
         map_share_in_view=found.map_share_in_view,
         trusted=found.trusted,
-        # A node of 0.2.0 sends no count.
-        inliers=found.inliers or len(found.inlier_keypoints),
+        inliers=found.inliers,
         warning=found.warning,
         descriptor_kind=_KIND_NAMES.get(found.descriptor_kind, ""),
     )

@@ -1,20 +1,15 @@
 """The client's methods that localize cameras, host anchors and extend their maps."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 
-from anchorhold import _check, _features, _hosting, _jpeg, _localization, _localize_request, _wire
+from anchorhold import _check, _hosting, _jpeg, _localization, _localize_request, _wire
 from anchorhold._anchor_calls import AnchorCalls, RequestId, _written
-from anchorhold._errors import AnchorholdError
 from anchorhold._hosting import Axes, Frame, Hosted, HostProgress
 from anchorhold._localization import Array, Camera, DescriptorKind, Localization, Transform
-from anchorhold._transport import Call
 from anchorhold._types import (
     Accuracy,
     AnchorRef,
-    FeatureMap,
     Filter,
     Heights,
     LatLon,
@@ -25,9 +20,6 @@ from anchorhold._types import (
 )
 from anchorhold.v1 import anchor_pb2, localization_service_pb2
 from anchorhold.v1 import anchor_service_pb2 as pb
-
-# Before format 4, an anchor expires after this unless `host` finishes.
-_UNFINISHED_LIFETIME = timedelta(minutes=15)
 
 
 class LocalizationCalls(AnchorCalls):
@@ -67,7 +59,7 @@ class LocalizationCalls(AnchorCalls):
                 default suits OpenCV; pass 0 for COLMAP's keypoints.
             skip_ids: Up to 256 anchors that are not searched, such as those found already.
             omit_inliers: Leaves `inlier_keypoints` and `inlier_landmarks` empty, which are most of
-                a response. A node of 0.2.0 ignores this and `skip_ids`.
+                a response.
         """
         request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
         seen = _localization.observation(
@@ -140,9 +132,6 @@ class LocalizationCalls(AnchorCalls):
         Frames that give no map raise `InvalidArgument`, with a message that an app can show. Nobody
         sees the anchor before it has its map, and the same `request_id` creates no other.
 
-        A cluster before format 4 ignores `request_id`. There, the anchor of a call that fails or is
-        interrupted is deleted if the credential may delete, and expires in 15 minutes otherwise.
-
         Args:
             tracking_from_anchor: Where the user put the anchor: a `Transform` or a 4 x 4 matrix.
             pose: Roughly where it is in the world. It and the rest are as in `create_anchor`. An
@@ -165,46 +154,12 @@ class LocalizationCalls(AnchorCalls):
         )
         build = _hosting.request(frames, origin, axes)
         request = _hosting.host_request(build, new, _check.request_id(request_id))
-        call = Call(self._calls.transport, request.request_id)
-        call.require_features(request)
-        if _features.FORMAT_4 in call.features():
-            self._encode(request.frames, on_progress)
-            kind = localization_service_pb2.HostAnchorResponse
-            reply = self._calls.write("LocalizationService/HostAnchor", request, kind)
-            hosted = Hosted(_written(reply.anchor), _hosting.read_summary(reply.summary))
-        else:
-            self._encode(build.frames, on_progress)
-            hosted = self._store(new, self._build_map(build))
+        self._encode(request.frames, on_progress)
+        kind = localization_service_pb2.HostAnchorResponse
+        reply = self._calls.write("LocalizationService/HostAnchor", request, kind)
+        hosted = Hosted(_written(reply.anchor), _hosting.read_summary(reply.summary))
         hosted.summary.warnings.extend(_hosting.tilt_warnings(hosted.summary, hosted.anchor.pose))
         return hosted
-
-    def _store(self, new: NewAnchor, built: localization_service_pb2.BuildMapResponse) -> Hosted:
-        """Hosting before format 4. The anchor has a near expiry until it has its map."""
-        summary = _hosting.read_summary(built.summary)
-        new = replace(new, pose=_hosting.upright(new.pose, summary))
-        soon = datetime.now().astimezone() + _UNFINISHED_LIFETIME
-        # A contributor could not bring the expiry forward again.
-        is_sooner = new.expire_time is not None and new.expire_time <= soon
-        try:
-            anchor = self._create(new if is_sooner else replace(new, expire_time=soon), None)
-        except AnchorholdError as error:
-            if error.reason != "ALREADY_EXPIRED":
-                raise
-            # The device's clock is far behind.
-            anchor = self._create(new, None)
-        try:
-            feature_map = FeatureMap(built.feature_map.format, built.feature_map.content)
-            anchor = self.set_feature_map(anchor, feature_map)
-            if not is_sooner:
-                anchor = self.update_anchor(anchor, expire_time=new.expire_time)
-        except BaseException:
-            with suppress(AnchorholdError, RuntimeError):
-                self.delete_anchor(anchor)
-            raise
-        return Hosted(anchor, summary)
-
-    def _features(self) -> frozenset[str]:
-        return Call(self._calls.transport).features()
 
     def _encode(
         self,
@@ -215,7 +170,7 @@ class LocalizationCalls(AnchorCalls):
         for count, seen in enumerate(frames):
             report(HostProgress("encoding", count, size_bytes))
             if seen.pixels or seen.jpeg:
-                _jpeg.prepare(seen, self._features())
+                _jpeg.prepare(seen)
             size_bytes += seen.ByteSize()
         report(HostProgress("sending", len(frames), size_bytes))
 
@@ -236,7 +191,8 @@ class LocalizationCalls(AnchorCalls):
         request = _hosting.request(frames, origin, axes)
         request.extend_anchor_id = _wire.anchor_id(anchor)
         self._encode(request.frames)
-        built = self._build_map(request)
+        kind = localization_service_pb2.BuildMapResponse
+        built = self._calls.read("LocalizationService/BuildMap", request, kind)
         stored = self._set_extended_map(anchor, built, built.etag)
         return Hosted(_written(stored), _hosting.read_summary(built.summary))
 
@@ -246,9 +202,3 @@ class LocalizationCalls(AnchorCalls):
         request = _hosting.extension_request(_wire.anchor_id(anchor), built, etag)
         method = "AnchorService/SetFeatureMap"
         return self._calls.write(method, request, pb.SetFeatureMapResponse).anchor
-
-    def _build_map(
-        self, request: localization_service_pb2.BuildMapRequest
-    ) -> localization_service_pb2.BuildMapResponse:
-        method, reply = "LocalizationService/BuildMap", localization_service_pb2.BuildMapResponse
-        return self._calls.read(method, request, reply)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator
 
-from anchorhold import _check, _features, _wire
+from anchorhold import _check, _wire
 from anchorhold._calls import Calls
 from anchorhold._count import CountPage, Counts, add_pages, read_page
 from anchorhold._mirror import Mirror
@@ -212,6 +212,6 @@ def _count_request(
         region=_wire.region(region),
         space=_wire.space(space),
         filter=_wire.anchor_filter(filter),
-        group_by=_features.plain_group_by(_check.optional_text("group_by", group_by)),
+        group_by=_check.optional_text("group_by", group_by),
         tile_zoom=None if tile_zoom is None else _check.integer("tile_zoom", tile_zoom),
     )

@@ -13,16 +13,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from anchorhold import (
-    _batch,
-    _check,
-    _features,
-    _hosting,
-    _links,
-    _localize_request,
-    _recording,
-    _wire,
-)
+from anchorhold import _batch, _check, _hosting, _links, _localize_request, _recording, _wire
 from anchorhold._background import BackgroundFrame, note_node_call
 from anchorhold._client import Client
 from anchorhold._device import Device, Fallback
@@ -120,7 +111,7 @@ class Resolver:
         search_interval_s: The time after which a view that added no anchor is first searched
             again. With 0 it never backs off, and `add` always waits for the node.
         rest_interval_s: The time after which the anchors that were found are refreshed.
-        include_linked: Whether to fill `linked`, if the cluster has links.
+        include_linked: Whether to fill `linked`.
         place_by_space: Lets `pose_of` place any anchor of a local space by its pose. The resolved
             anchors of that space must have their true orientation, as from `pose_in` or a survey.
         clock: For a recording: gives the time of the current frame in seconds.
@@ -251,10 +242,6 @@ class Resolver:
         """For the last keyframe. Its misses and untrusted anchors say why nothing is resolved."""
         return self._state.last_result
 
-    @last_result.setter
-    def last_result(self, result: Localization | None) -> None:
-        self._state.last_result = result
-
     @property
     def anchors(self) -> dict[str, LocalizedAnchor]:
         """By anchor id, the result with the most inliers among the last ones that agree.
@@ -341,13 +328,8 @@ class Resolver:
         self, frame: Frame, fallback: Fallback, search: SearchState, time_s: float, **options: Any
     ) -> Localization:
         device = self._device
-        is_asked = device is None or device.mode == "keypoints"
-        has_links = not is_asked or (
-            self._include_linked and _features.FORMAT_4 in self._client._features()
-        )
         options |= {"axes": self._axes, "filter": self._filter}
-        options |= {"linked_filter": self._linked_filter}
-        options["include_linked"] = self._include_linked and has_links
+        options |= {"include_linked": self._include_linked, "linked_filter": self._linked_filter}
         request = _localize_request.of_frame(frame, **options)
         request.time_s, request.evidence = time_s, search.take_evidence()
         result = device._localize(request, fallback) if device else self._client._localize(request)
@@ -375,12 +357,10 @@ class Resolver:
         if plan.is_refresh or not plan.is_search:
             state.last_time_s = plan.time
         result = state.last_result = self._localize(frame, given_side_px, plan, ids, skipped, state)
-        # By ids, a node of 0.2.0 does not say that it has left some out.
-        is_cut = result.truncated or len(result.anchors) + len(result.misses) < len(ids or ())
         # The hint of a refresh may be about an anchor that is found already.
         if plan.is_search and not (plan.is_refresh and state.found):
             state.search.advise(result)
-        outcome = state.found.keep(result, plan.pose)._replace(is_cut=is_cut)
+        outcome = state.found.keep(result, plan.pose)._replace(is_cut=result.truncated)
         if outcome.has_jumped:
             state.search = SearchState()
         trusted = {it.anchor.id: it.anchor for it in result.anchors if it.trusted}
@@ -394,7 +374,7 @@ class Resolver:
         listed = self._list_linked(trusted.values()) if may_list else {}
         others = []
         if plan.is_refresh:
-            self._continue_round(state.round, trusted, is_cut)
+            self._continue_round(state.round, trusted, result.truncated)
             others = [id for id in state.found.ids_missing_from(result) if id not in listed]
         state.found.update({**listed, **self._read(others)})
         if any(it.reason == "NOT_TRIED" for it in result.misses):
@@ -414,7 +394,7 @@ class Resolver:
         return [id for id in state.found.anchors() if id not in skipped] or None
 
     def _list_linked(self, anchors: Iterable[Anchor]) -> dict[str, Anchor]:
-        """All anchors that link to these. Release 0.3.0 lists none for a token for known ids."""
+        """All anchors that link to these. A listing that fails does not fail the frame."""
         listed: dict[str, Anchor] = {}
         for via in anchors:
             region = Sphere(via.pose, _LINKED_RADIUS_M)

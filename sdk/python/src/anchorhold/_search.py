@@ -29,7 +29,7 @@ class SearchState:
         if result._hint:
             self.hint, self.progress = result._hint, result._progress
             return
-        # The node is of 0.4.0, or the frame cannot add evidence.
+        # The frame cannot add evidence.
         inliers = max((it.inliers for it in result.misses), default=0)
         if untrusted := [it.inliers for it in result.anchors if not it.trusted]:
             self.hint, inliers = "move_sideways", max(untrusted)

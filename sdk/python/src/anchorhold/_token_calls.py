@@ -70,7 +70,7 @@ class TokenCalls:
     def erase_subject(self, subject: str) -> int:
         """Blocks a subject, and deletes its anchors so that no restore brings them back.
 
-        Returns how many it deleted. Needs an owner's API key and a finalized cluster of 0.4.0.
+        Returns how many it deleted. Needs an owner's API key.
         """
         request = token_service_pb2.EraseSubjectRequest(subject=_check.text("subject", subject))
         removed = 0

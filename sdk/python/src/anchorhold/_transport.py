@@ -18,13 +18,12 @@ from typing import Any, TypeAlias, TypeVar
 import grpc
 from google.protobuf.message import Message
 
-from anchorhold import _features, _retry
+from anchorhold import _retry
 from anchorhold._cluster import ClusterChoice
 from anchorhold._connection import Connection
 from anchorhold._credential import Credential
-from anchorhold._errors import AnchorholdError, Unavailable, from_rpc, make_error, outcome_unknown
+from anchorhold._errors import AnchorholdError, Unavailable, from_rpc, outcome_unknown
 from anchorhold._nodes import Node, Nodes
-from anchorhold.admin.v1 import cluster_service_pb2 as cluster_pb
 
 T = TypeVar("T")
 Reply = TypeVar("Reply", bound=Message)
@@ -40,8 +39,6 @@ _SLOW_ATTEMPT_S = 8.0
 _SLOW_METHODS = ("Batch", "CountAnchors", "GetFeatureMap", "ListAnchors", "Localize", "Locate")
 # The slowest uplink that requests get time for: 256 kbit/s.
 _BYTES_PER_S_MIN = 32_000
-# How long it is remembered that nodes lack a feature.
-_RECHECK_S = 300.0
 # Redirects that are followed without a pause: nodes may name each other.
 _REDIRECTS_MAX = 2
 # Time for the endpoints to name their clusters.
@@ -141,47 +138,12 @@ class Call:
         # An earlier call with this id counts as one attempt.
         self.unknown_attempts = int(request_id in transport.unknown_ids)
 
-    def features(
-        self, age_s_max: float = _RECHECK_S, wanted: str = _features.FORMAT_4
-    ) -> frozenset[str]:
-        """What the cluster can do. A node is asked again until it has listed `wanted`."""
-        known = self._transport.cluster.features
-        if known and (wanted in known[0] or time.monotonic() < known[1] + age_s_max):
-            return known[0]
-        # A call of its own: its failures say nothing about the outcome of a write.
-        call = Call(self._transport)
-        call._deadline, call._wall_deadline = self._deadline, self._wall_deadline
-        method, asking = "ClusterService/GetServerInfo", cluster_pb.GetServerInfoRequest()
-        try:
-            info = call.unary(method, asking, cluster_pb.GetServerInfoResponse, "admin.v1")
-        except AnchorholdError as error:
-            # A proxy may refuse the administrator's package.
-            if error.reason or error.code not in ("PERMISSION_DENIED", "UNIMPLEMENTED"):
-                raise self._final(error) from error.__cause__
-            info = cluster_pb.GetServerInfoResponse()
-        self._transport.cluster.features = frozenset(info.features), time.monotonic()
-        return frozenset(info.features)
-
-    def require_features(self, request: Message) -> None:
-        """Raises NOT_FINALIZED if the cluster might ignore a part of `request`."""
-        for feature, wanted, release in (
-            (_features.used_of_format_9(request), _features.FORMAT_9, "release 0.8.0"),
-            (_features.used_of_format_8(request), _features.FORMAT_8, "a release after 0.6.0"),
-            (_features.used_by(request), _features.FORMAT_4, "release 0.3.0"),
-        ):
-            if feature is not None and wanted not in self.features(0, wanted):
-                advice = "upgrade all nodes, then run `anchorhold cluster finalize`"
-                message = f"{feature} needs {release}: {advice}"
-                raise make_error("FAILED_PRECONDITION", "NOT_FINALIZED", message)
-
     def unary(
         self, method: str, request: Message, reply: type[Reply], package: str = "v1"
     ) -> Reply:
         """Calls `method`, which is `Service/Method`."""
-        # A canceled `host` must still delete its anchor.
-        if _is_canceled() and not method.endswith("/DeleteAnchor"):
+        if _is_canceled():
             raise Unavailable("the call was canceled", code="CANCELLED")
-        self.require_features(request)
         body = request.SerializeToString(deterministic=True)
         self._upload_s = len(body) / _BYTES_PER_S_MIN
         name = method.partition("/")[2]

@@ -145,7 +145,6 @@ class Watch(Iterator[Event]):
         self._last_break: tuple[float, str] | None = None
         self._is_closed = False
         self._check_after_s = _CHECK_AFTER_S
-        Call(transport).require_features(request)
         self._open()
 
     @property
