@@ -365,7 +365,7 @@ impl Resolver {
         session.absent.extend(absent.map(|miss| lowercase_id(&miss.anchor_id)));
         session.response = response;
         // If one response cannot hold all anchors in view, they are refreshed in turns.
-        let has_more = is_cut
+        let has_more = outcome.is_cut
             && (round_before + 1..=LOCALIZE_SKIP_IDS_MAX).contains(&self.session.round.len())
             && self
                 .ids_but(&self.session.round, &BTreeSet::new())
