@@ -33,7 +33,6 @@ pub(super) const MAP_BYTES: usize = 1 << 20;
 /// How a node answers one request; without a script it succeeds.
 #[derive(Clone)]
 pub(super) enum Answer {
-    Succeed,
     Fail(Failure),
     /// Never.
     Hang,
@@ -175,7 +174,7 @@ impl Node {
     async fn give(&self, scripted: Option<Answer>) -> Result<(), Status> {
         let answer = scripted.or_else(|| self.always.lock().clone());
         match answer {
-            None | Some(Answer::Succeed) => Ok(()),
+            None => Ok(()),
             Some(Answer::Fail(failure) | Answer::Break(failure)) => Err(failure.into()),
             Some(Answer::Hang) => std::future::pending().await,
         }
