@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 
 use anchorhold_localization::synthetic::{Recipe, Scene};
 use anchorhold_localization::{
-    Camera, Candidate, DescriptorKind, LandmarkMap, LocalizeConfig, Match, PreparedMap, Query,
-    localize_among, localize_matches,
+    Camera, Candidate, Depth, DescriptorKind, LandmarkMap, LocalizeConfig, Match, PreparedMap,
+    Query, Search, Votes, localize_matches,
 };
 
 fn main() {
@@ -108,11 +108,14 @@ fn among() {
     let scene = Recipe { landmarks: 100, clutter: 3900, ..recipe.clone() }.scene(0).unwrap();
     let others = (1..=1000).map(|seed| recipe.scene(seed).unwrap().map);
     let maps: Vec<_> = others.chain([with_unseen(&scene.map, 500)]).map(PreparedMap::new).collect();
-    let all: Vec<_> = maps.iter().map(|map| Candidate { map, gravity: None }).collect();
+    let all: Vec<_> =
+        maps.iter().map(|map| (Candidate { map, gravity: None }, Votes::default())).collect();
     for count in [1, 8, 30, 300, 1000] {
-        let run = |candidates: &[Candidate<'_>]| {
+        let run = |candidates: &[(Candidate<'_>, Votes)]| {
             let config = LocalizeConfig::default();
-            timed(10, || localize_among(&query(&scene), candidates, &config, 0, &|| false))
+            timed(10, || {
+                Search::new(&query(&scene), &config, Depth::Quick, 0, &|| false).run(candidates)
+            })
         };
         let ((there, ms), (absent, absent_ms)) = (run(&all[1001 - count..]), run(&all[..count]));
         println!(

@@ -36,9 +36,8 @@ pub use features::{
 };
 pub use localize::{
     CANDIDATES_MAX, Candidate, Depth, Findings, FrameFault, Localization, LocalizeConfig,
-    MapSample, MapSignatures, Miss, Outcomes, PRESELECTED_MIN, Rejection, Search, Votes,
-    check_principal_point, check_tracked_frame, localize, localize_among, localize_matches,
-    localize_preselected, preselect, shortlist,
+    MapSample, MapSignatures, Miss, PRESELECTED_MIN, Rejection, Search, Votes,
+    check_principal_point, check_tracked_frame, localize, localize_matches,
 };
 pub use matching::{DescriptorIndex, Match};
 pub use position_index::{

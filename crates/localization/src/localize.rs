@@ -13,7 +13,6 @@ mod verify;
 mod rank;
 mod signatures;
 mod search;
-mod among;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +26,6 @@ use crate::prepared_map::PreparedMap;
 use crate::query::{Gravity, Query};
 use crate::random::Random;
 use crate::trust;
-pub use among::{Outcomes, localize_among, localize_preselected, preselect, shortlist};
 pub use config::LocalizeConfig;
 pub use frame::{FrameFault, check_principal_point, check_tracked_frame};
 pub use miss::Miss;

@@ -242,11 +242,6 @@ impl<Item: Copy + Ord> PositionIndex<Item> {
         true
     }
 
-    /// Forgets the merge under way, for when its job was lost. A late result is not installed.
-    pub fn abandon_merge(&mut self) {
-        self.running = None;
-    }
-
     /// Runs every merge that is needed, here and now.
     pub fn settle(&mut self) {
         while let Some(job) = self.maintain() {

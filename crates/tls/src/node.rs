@@ -206,17 +206,8 @@ impl NodeTls {
 
     /// A channel to a peer, which connects to `endpoint` when it is used, and demands a node
     /// certificate that names `host`. `on_failure` is told of each failed handshake.
+    /// The endpoint is looked up with `resolver`, if there is one.
     pub fn peer_channel(
-        &self,
-        endpoint: Endpoint,
-        host: &str,
-        on_failure: impl Fn(&HandshakeError) + Send + Sync + 'static,
-    ) -> Channel {
-        self.peer_channel_with(None, endpoint, host, on_failure)
-    }
-
-    /// As [`Self::peer_channel`], but looks the endpoint up with `resolver`, if there is one.
-    pub fn peer_channel_with(
         &self,
         resolver: Option<&Resolver>,
         endpoint: Endpoint,

@@ -23,7 +23,7 @@ pub struct LocalizeConfig {
     pub position_sigma_share_max: f64,
     /// Of the parts of the image in which the pose predicts inliers, the share that must have one.
     pub coverage_min: f64,
-    /// Maps in which one call of [`localize_among`](crate::localize_among) looks for a pose.
+    /// Maps that a [`Search`](crate::Search) tries without ranking them, and misses after which it ends.
     pub maps_max: usize,
 }
 

@@ -100,13 +100,9 @@ impl<'a> Ranking<'a> {
         (self.share * whole as f64).ceil() as usize
     }
 
-    /// The first round: the maps that pass it, by ascending index. A quarter passes, but at least
-    /// [`PRESELECTED_MIN`] and at most `passing_max`, and so does every map of another kind.
-    pub(super) fn preselect(
-        &self,
-        samples: &[&MapSample],
-        passing_max: usize,
-    ) -> Option<Vec<Tally>> {
+    /// The first round: the maps that pass it, by ascending index. [`PRESELECTED_MIN`] pass, and as
+    /// many maps of another kind.
+    pub(super) fn preselect(&self, samples: &[&MapSample]) -> Option<Vec<Tally>> {
         let kind = self.query.features().kind();
         let all = (0..samples.len().min(CANDIDATES_MAX)).map(|at| (at, Votes::default()));
         let (mut tallies, others): (Vec<Tally>, Vec<Tally>) =
@@ -117,9 +113,9 @@ impl<'a> Ranking<'a> {
                 rows.extend_from_slice(&sample[..sample.len().min(each * kind.size_bytes())]);
             };
             self.round(&mut tallies, &sampled)?;
-            tallies.truncate((tallies.len() / ROUND_REDUCTION).clamp(PRESELECTED_MIN, passing_max));
+            tallies.truncate(PRESELECTED_MIN);
         }
-        tallies.extend(others.into_iter().take(passing_max));
+        tallies.extend(others.into_iter().take(PRESELECTED_MIN));
         tallies.sort_by_key(|(at, _)| *at);
         Some(tallies)
     }

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::rank::{CANDIDATES_MAX, Depth, MapSample, PRESELECTED_MIN, Ranking, Votes};
+use super::rank::{CANDIDATES_MAX, Depth, MapSample, Ranking, Votes};
 use super::signatures::{self, MapSignatures};
 use super::{Attempt, Localization, LocalizeConfig, Miss, Rejection};
 use crate::matching::Match;
@@ -71,12 +71,12 @@ impl<'a> Search<'a> {
         Self { ranking: Ranking { share, ..self.ranking }, ..self }
     }
 
-    /// The indexes of the [`PRESELECTED_MIN`] maps that rank best by their samples, ascending, each
+    /// The indexes of the [`PRESELECTED_MIN`](crate::PRESELECTED_MIN) maps that rank best by their samples, ascending, each
     /// with its votes. As many maps of another kind pass too, to be rejected with their reason.
     ///
     /// `None` if `should_stop` ended the work.
     pub fn preselect(&self, samples: &[&MapSample]) -> Option<Vec<(usize, Votes)>> {
-        self.ranking.preselect(samples, PRESELECTED_MIN)
+        self.ranking.preselect(samples)
     }
 
     /// Tries the candidates, each with its votes from [`Self::preselect`] or the default ones.
@@ -84,7 +84,22 @@ impl<'a> Search<'a> {
     /// Up to [`LocalizeConfig::maps_max`] candidates are all tried. More are ranked, and tried in
     /// that order for as long as they are found, or until that many have failed.
     pub fn run(&self, candidates: &[(Candidate<'_>, Votes)]) -> Findings {
-        self.run_up_to(candidates, usize::MAX)
+        let Self { ranking: Ranking { query, .. }, config, .. } = *self;
+        let maps = candidates.iter().take(CANDIDATES_MAX).map(|(one, votes)| (one.map, *votes));
+        let (maps, kind) = (Vec::from_iter(maps), query.features().feature_kind());
+        let mut findings = Findings::default();
+        for (at, (map, _)) in
+            maps.iter().enumerate().filter(|(_, (map, _))| map.feature_kind() != kind)
+        {
+            findings.misses.push((at, Miss::of_kinds(kind, map.feature_kind())));
+        }
+        let maps_max = self.share_of_maps(config.maps_max);
+        let is_ranked = maps.len() - findings.misses.len() > maps_max;
+        let order = self.ranking.order(&maps, maps_max);
+        findings.stopped = order.is_none();
+        let order = order.unwrap_or_default().into_iter();
+        let order = Vec::from_iter(order.map(|at| (at, candidates[at].1)));
+        self.try_each(&order, maps_max, is_ranked, &|at| Some(candidates[at].0), findings)
     }
 
     /// How it ranks.
@@ -121,29 +136,6 @@ impl<'a> Search<'a> {
 
     fn share_of_maps(&self, whole: usize) -> usize {
         self.ranking.share_of(whole).max(MAPS_MIN).min(whole)
-    }
-
-    pub(super) fn run_up_to(
-        &self,
-        candidates: &[(Candidate<'_>, Votes)],
-        tries_max: usize,
-    ) -> Findings {
-        let Self { ranking: Ranking { query, .. }, config, .. } = *self;
-        let maps = candidates.iter().take(CANDIDATES_MAX).map(|(one, votes)| (one.map, *votes));
-        let (maps, kind) = (Vec::from_iter(maps), query.features().feature_kind());
-        let mut findings = Findings::default();
-        for (at, (map, _)) in
-            maps.iter().enumerate().filter(|(_, (map, _))| map.feature_kind() != kind)
-        {
-            findings.misses.push((at, Miss::of_kinds(kind, map.feature_kind())));
-        }
-        let maps_max = self.share_of_maps(config.maps_max);
-        let is_ranked = maps.len() - findings.misses.len() > maps_max;
-        let order = self.ranking.order(&maps, maps_max);
-        findings.stopped = order.is_none();
-        let order = order.unwrap_or_default().into_iter().take(tries_max);
-        let order = Vec::from_iter(order.map(|at| (at, candidates[at].1)));
-        self.try_each(&order, maps_max, is_ranked, &|at| Some(candidates[at].0), findings)
     }
 
     fn try_each<'m>(

@@ -99,8 +99,6 @@ enum Step {
     Compact,
     /// Runs the job that is out and installs the result.
     Install,
-    /// Loses the job that is out.
-    Abandon,
     Settle,
 }
 
@@ -111,13 +109,17 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         4 => Just(Step::Start),
         2 => Just(Step::Compact),
         4 => Just(Step::Install),
-        1 => Just(Step::Abandon),
         1 => Just(Step::Settle),
     ];
     prop::collection::vec(step, 0..600)
 }
 
-fn run(index: &mut PositionIndex<u16>, positions: &mut Positions, steps: &[Step]) {
+/// Returns the job that is still out.
+fn run(
+    index: &mut PositionIndex<u16>,
+    positions: &mut Positions,
+    steps: &[Step],
+) -> Option<MergeJob<u16>> {
     let mut job = None;
     for step in steps {
         match step {
@@ -130,14 +132,16 @@ fn run(index: &mut PositionIndex<u16>, positions: &mut Positions, steps: &[Step]
             }
             Step::Start => job = index.maintain().or(job),
             Step::Compact => job = index.compact().or(job),
-            Step::Install => {
-                if let Some(job) = job.take() {
-                    index.install(job.run());
-                }
-            }
-            Step::Abandon => index.abandon_merge(),
+            Step::Install => install(index, job.take()),
             Step::Settle => index.settle(),
         }
+    }
+    job
+}
+
+fn install(index: &mut PositionIndex<u16>, job: Option<MergeJob<u16>>) {
+    if let Some(job) = job {
+        assert!(index.install(job.run()));
     }
 }
 
@@ -163,12 +167,12 @@ proptest! {
     ) {
         let mut index = PositionIndex::from_points(SMALL, first.clone()).unwrap();
         let mut positions: Positions = first.into_iter().collect();
-        run(&mut index, &mut positions, &steps);
+        let job = run(&mut index, &mut positions, &steps);
         check_contents(index.current(), &positions);
         for query in &queries {
             check_query(index.current(), &positions, *query);
         }
-        index.abandon_merge();
+        install(&mut index, job);
         index.settle();
         check_contents(index.current(), &positions);
         for query in queries {
@@ -184,8 +188,8 @@ proptest! {
     ) {
         let mut index = PositionIndex::new(SMALL);
         let mut positions = Positions::new();
-        run(&mut index, &mut positions, &before);
-        index.abandon_merge();
+        let job = run(&mut index, &mut positions, &before);
+        install(&mut index, job);
         let (snapshot, then) = (index.snapshot(), positions.clone());
         run(&mut index, &mut positions, &after);
         check_contents(&snapshot, &then);
@@ -264,20 +268,6 @@ fn updates_during_a_merge_survive_its_installation() {
         check_contents(snapshot, &positions);
         check_query(snapshot, &positions, at(57));
     }
-}
-
-#[test]
-fn a_late_result_of_an_abandoned_merge_is_refused() {
-    let mut index = PositionIndex::new(SMALL);
-    for item in 0..200 {
-        index.upsert(item, Ecef::new([f64::from(item), 0.0, 0.0])).unwrap();
-    }
-    let late = index.maintain().unwrap();
-    index.abandon_merge();
-    index.settle();
-    let stats = index.current().stats();
-    assert!(!index.install(late.run()));
-    assert_eq!(index.current().stats(), stats);
 }
 
 #[test]

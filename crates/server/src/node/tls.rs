@@ -111,7 +111,7 @@ impl Dial for TlsDial {
     fn probe_channel(&self, _peer: NodeId, address: &str) -> Result<Channel, String> {
         let endpoint =
             peer_endpoint("https", self.addresses.get(address).map_or(address, String::as_str))?;
-        Ok(self.tls.peer_channel_with(Some(&self.resolver), endpoint, host_of(address), |_| {}))
+        Ok(self.tls.peer_channel(Some(&self.resolver), endpoint, host_of(address), |_| {}))
     }
 
     fn channels_to_all<'a>(
@@ -131,7 +131,7 @@ impl TlsDial {
     /// Connects to `address`, and verifies the host of `announced`.
     fn channel_at(&self, announced: &str, address: &str) -> Result<Channel, String> {
         let (failures, remote) = (Arc::clone(&self.failures), announced.to_owned());
-        Ok(self.tls.peer_channel_with(
+        Ok(self.tls.peer_channel(
             Some(&self.resolver),
             peer_endpoint("https", address)?,
             host_of(announced),

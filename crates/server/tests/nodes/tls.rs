@@ -134,7 +134,7 @@ async fn strangers_stay_out(cluster: &Cluster, ca: &Authority) {
     let channels = [
         endpoint(addresses.peer).connect_lazy(),
         cluster.tls.as_ref().unwrap().channel(endpoint(addresses.peer)),
-        stranger.peer_channel(endpoint(addresses.peer), HOST, |_| {}),
+        stranger.peer_channel(None, endpoint(addresses.peer), HOST, |_| {}),
     ];
     for (index, channel) in channels.into_iter().enumerate() {
         let mut peer = PeerClient::new(channel);
@@ -184,7 +184,7 @@ async fn wait_until_admitted(cluster: &Cluster, files: &Files, expected: bool) {
     let tls = files.load();
     for node in cluster.nodes.iter().flatten() {
         eventually("a node has reloaded its files", || async {
-            let channel = tls.peer_channel(endpoint(node.addresses().peer), HOST, |_| {});
+            let channel = tls.peer_channel(None, endpoint(node.addresses().peer), HOST, |_| {});
             let status = PeerClient::new(channel).call(CallRequest::default()).await.unwrap_err();
             (HandshakeError::find(&status).is_none() == expected).then_some(())
         })

@@ -6,6 +6,11 @@ fn candidates(maps: &[PreparedMap]) -> Vec<Candidate<'_>> {
     maps.iter().map(|map| Candidate { map, gravity: None }).collect()
 }
 
+fn search_among(query: &Query, maps: &[PreparedMap], should_stop: &dyn Fn() -> bool) -> Findings {
+    let all = Vec::from_iter(candidates(maps).into_iter().map(|one| (one, Votes::default())));
+    Search::new(query, &LocalizeConfig::default(), Depth::Quick, 0, should_stop).run(&all)
+}
+
 #[test]
 fn the_maps_that_a_photo_shows_are_found_among_many() {
     for kind in [DescriptorKind::RootSift, DescriptorKind::Orb] {
@@ -17,13 +22,13 @@ fn the_maps_that_a_photo_shows_are_found_among_many() {
         maps[41] = case(300, 0, 2).map();
         let query = case(30, 1500, 1).with(case(300, 0, 2)).query();
         let config = LocalizeConfig::default();
-        let outcomes = localize_among(&query, &candidates(&maps), &config, 0, &|| false);
+        let outcomes = search_among(&query, &maps, &|| false);
         assert_eq!(outcomes.found.iter().map(|(at, _)| *at).collect::<Vec<_>>(), [41, 17]);
-        assert_eq!((outcomes.rejected.len(), outcomes.stopped), (2, false));
+        assert_eq!((outcomes.misses.len(), outcomes.stopped), (2, false));
         assert_eq!(outcomes.found[1].1, localize(&query, &maps[17], None, &config, 0).unwrap());
         let blank = Case { keypoints: Vec::new(), seen: Vec::new(), ..case(1, 0, 1) }.query();
-        let outcomes = localize_among(&blank, &candidates(&maps), &config, 0, &|| false);
-        assert_eq!((outcomes.found.len(), outcomes.rejected.len()), (0, config.maps_max));
+        let outcomes = search_among(&blank, &maps, &|| false);
+        assert_eq!((outcomes.found.len(), outcomes.misses.len()), (0, config.maps_max));
     }
 }
 
@@ -32,14 +37,14 @@ fn few_maps_are_all_tried_and_each_gets_its_reason() {
     let case = Case::new(&room(50, 0), 1);
     let orb = Case::new(&Recipe { kind: DescriptorKind::Orb, ..room(50, 0) }, 1);
     let maps = [orb.map(), case.map(), Case::new(&room(50, 0), 2).map(), case.map()];
-    let config = LocalizeConfig::default();
-    let outcomes = localize_among(&case.query(), &candidates(&maps), &config, 0, &|| false);
+    let outcomes = search_among(&case.query(), &maps, &|| false);
     assert!(matches!(outcomes.found[..], [(1, _), (3, _)]));
+    let rejected = Vec::from_iter(outcomes.misses.iter().map(|(at, miss)| (*at, &miss.rejection)));
     assert!(matches!(
-        outcomes.rejected[..],
+        rejected[..],
         [(2, Rejection::TooFewInliers { .. }), (0, Rejection::DescriptorKinds { .. })]
     ));
-    assert_eq!(localize_among(&case.query(), &[], &config, 0, &|| false), Outcomes::default());
+    assert_eq!(search_among(&case.query(), &[], &|| false), Findings::default());
 }
 
 #[test]
@@ -49,8 +54,7 @@ fn the_work_ends_at_whichever_check_says_stop() {
     let run = |stop_at: usize| {
         let asked = Cell::new(0);
         let should_stop = || asked.replace(asked.get() + 1) >= stop_at;
-        let config = LocalizeConfig::default();
-        (localize_among(&query, &candidates(&maps), &config, 0, &should_stop), asked.get())
+        (search_among(&query, &maps, &should_stop), asked.get())
     };
     let (whole, checks) = run(usize::MAX);
     assert!(matches!(whole.found[..], [(4, _)]) && checks >= 6, "{checks}");
@@ -74,19 +78,24 @@ fn a_first_round_on_samples_gives_what_one_on_whole_maps_gives() {
     let all = candidates(&maps);
     for (seed, found) in [(199, vec![200]), (1_000, vec![])] {
         let query = case(seed).query();
-        let passed = preselect(&query, &samples, &|| false).unwrap();
+        let search = Search::new(&query, &config, Depth::Quick, 0, &|| false);
+        let passed = search.preselect(&samples).unwrap();
         assert_eq!(passed.len(), PRESELECTED_MIN + 1);
         let loaded = Vec::from_iter(passed.iter().map(|(at, votes)| (all[*at], *votes)));
-        let mut outcomes = localize_preselected(&query, &loaded, &config, 0, &|| false);
+        let mut outcomes = search.run(&loaded);
         outcomes.found.iter_mut().for_each(|(at, _)| *at = passed[*at].0);
-        outcomes.rejected.iter_mut().for_each(|(at, _)| *at = passed[*at].0);
+        outcomes.misses.iter_mut().for_each(|(at, _)| *at = passed[*at].0);
+        outcomes.matches.iter_mut().for_each(|(at, _)| *at = passed[*at].0);
         assert_eq!(Vec::from_iter(outcomes.found.iter().map(|(at, _)| *at)), found);
-        assert_eq!(outcomes, localize_among(&query, &all, &config, 0, &|| false));
+        assert_eq!(outcomes, search_among(&query, &maps, &|| false));
     }
     let query = case(1).query();
-    assert_eq!(preselect(&query, &samples[..100], &|| false).unwrap().len(), PRESELECTED_MIN + 1);
-    assert_eq!(preselect(&query, &samples[..9], &|| true).unwrap().len(), 9);
-    assert_eq!(preselect(&query, &samples, &|| true), None);
+    let preselect = |samples: &[&MapSample], stops: bool| {
+        Search::new(&query, &config, Depth::Quick, 0, &|| stops).preselect(samples)
+    };
+    assert_eq!(preselect(&samples[..100], false).unwrap().len(), PRESELECTED_MIN + 1);
+    assert_eq!(preselect(&samples[..9], true).unwrap().len(), 9);
+    assert_eq!(preselect(&samples, true), None);
 }
 
 #[test]
