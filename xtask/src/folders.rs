@@ -95,6 +95,7 @@ const SERVER: Table = Table {
         ("config", &["auth"]),
         ("error", &["config"]),
         ("data_format", &["error"]),
+        ("migrate", &["data_format", "error"]),
         ("seams", &["config", "error"]),
         ("telemetry", &["config"]),
         ("limits", &["auth", "telemetry"]),

@@ -46,7 +46,6 @@ use crate::config::{ConsensusConfig, Identity};
 use crate::error::{CallError, ProposeError};
 use crate::format::damaged;
 use crate::format::keys::{self, CATALOG_GROUP};
-use crate::format::protocol::FORMAT_7;
 use crate::health::clock::Stamper;
 use crate::health::liveness::Verdict;
 use crate::health::{Fitness, FitnessReport};
@@ -195,7 +194,7 @@ impl Host {
         seams.log = log.clone();
         let fitness = Arc::new(Fitness::new(seams.clock.clone(), log.clone(), &start.config));
         let proposal_delay_max = Duration::from_millis(start.config.proposal_delay_ms_max);
-        let maps = open_maps(&seams, &peers)?;
+        let maps = open_maps(&seams)?;
         seams.state = maps.clone();
         let parts = NodeParts {
             maps,
@@ -564,10 +563,8 @@ async fn to_its_end(
     tokio::spawn(change).await.unwrap_or_else(|error| Err(error.to_string()))
 }
 
-fn open_maps(seams: &Seams, peers: &Arc<Peers>) -> Result<Arc<Maps>, StateError> {
-    let peers = Arc::clone(peers);
-    let is_enabled = Box::new(move || FORMAT_7 <= peers.stamp.version());
-    let maps = Maps::open(seams.state.clone(), &seams.snapshots, is_enabled)?;
+fn open_maps(seams: &Seams) -> Result<Arc<Maps>, StateError> {
+    let maps = Maps::open(seams.state.clone(), &seams.snapshots)?;
     // Every node has the catalog's log and a snapshot of it.
     if seams.log.group(CATALOG_GROUP).is_none()
         || !seams.snapshots.groups().contains(&CATALOG_GROUP)

@@ -49,9 +49,7 @@ pub use config::{ConsensusConfig, Identity};
 pub use error::LeaderHint;
 pub use error::{CallError, FailoverError, ProposeError, ReadError};
 pub use format::map_row::INLINE_BYTES_MAX;
-pub use format::protocol::{
-    FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_6, FORMAT_7, FORMAT_8, FORMAT_9, FORMAT_10,
-};
+pub use format::protocol::{FORMAT_10, PREVIOUS_FORMAT};
 pub use health::clock::is_far_ahead;
 pub use health::leadership::ElectionCause;
 pub use health::{FitnessReport, Trouble};
@@ -62,7 +60,7 @@ pub use host::failover::{Inspection, TakeoverError};
 pub use host::finalize::{FinalizeError, Finalized, Protocol};
 pub use host::full_disk::FullDisk;
 pub use host::identity_check::runs_at;
-pub use host::join::{JoinError, Joined, join, join_with_failovers, probe_member, probe_members};
+pub use host::join::{JoinError, Joined, join_with_failovers, probe_members};
 pub use host::liveness::NodeLiveness;
 pub use host::membership::{MemberChange, MemberError};
 pub use host::merge::MergeError;

@@ -145,7 +145,7 @@ async fn serve_link(
                 continue;
             }
             frame = frames.next() => frame,
-            () = receipt_due.0.notified(), if host.peers().has_receipts() => {
+            () = receipt_due.0.notified() => {
                 drop(answers.try_send(response(&LinkMessage::default(), Ok(Bytes::new()))));
                 continue;
             }

@@ -111,7 +111,7 @@ fn shared(dir: &Path, log: Arc<dyn LogStore>, state: Arc<dyn StateStore>) -> Mac
         group: GroupId { shard: 5, incarnation: 1 },
         shard_id: ShardId(5),
         log,
-        maps: Arc::new(Maps::open(state.clone(), &snapshots, Box::new(|| false)).unwrap()),
+        maps: Arc::new(Maps::open(state.clone(), &snapshots).unwrap()),
         map_file_bytes: 0.into(),
         state,
         snapshots: Arc::new(snapshots),

@@ -483,9 +483,9 @@ pub(crate) enum CallKind {
     Recovery,
     /// Where the log of the other of two voters ends.
     PairLog,
-    /// The content of a feature map. Needs format 7.
+    /// The content of a feature map.
     FetchMap,
-    /// The node's copies of some keys. Needs format 9.
+    /// The node's copies of some keys.
     RangeCopies,
 }
 

@@ -86,9 +86,9 @@ pub struct Anchor {
     pub feature_map: Option<FeatureMapSummary>,
     /// The client's own id for it. Only a [`crate::Write::Claimed`] may set one.
     pub alias: Option<Alias>,
-    /// Who may see it beside its creator; empty for everybody. See [`crate::audience`]. Needs format 4.
+    /// Who may see it beside its creator; empty for everybody. See [`crate::audience`].
     pub audience: BTreeSet<String>,
-    /// Its poses relative to other anchors, sorted by target. Needs format 4.
+    /// Its poses relative to other anchors, sorted by target.
     pub links: Vec<Link>,
     /// Of the map that it was hosted with, while it has that map.
     pub map_quality: Option<MapQuality>,

@@ -146,7 +146,7 @@ pub enum Write {
     },
     /// Put an anchor of a backup back.
     Restore(Box<crate::Restore>),
-    /// A change of an anchor by a restricted credential. Needs format 3.
+    /// A change of an anchor by a restricted credential.
     Guarded {
         /// The anchor.
         id: AnchorId,
@@ -155,14 +155,14 @@ pub enum Write {
         /// The change.
         write: Box<Write>,
     },
-    /// As `Create`, with a feature map. Needs format 4.
+    /// As `Create`, with a feature map.
     CreateMapped {
         /// The anchor, with the map's quality.
         anchor: Box<Anchor>,
         /// Its map.
         map: FeatureMap,
     },
-    /// As `SetFeatureMap`, with the quality of the map. Needs format 5.
+    /// As `SetFeatureMap`, with the quality of the map.
     SetHostedMap {
         /// Which anchor.
         id: AnchorId,
@@ -173,7 +173,7 @@ pub enum Write {
         /// Only if this is the anchor's current version.
         if_version: Option<Version>,
     },
-    /// As `Delete`, also for an anchor that has expired. Needs format 5.
+    /// As `Delete`, also for an anchor that has expired.
     Erase {
         /// Which anchor.
         id: AnchorId,

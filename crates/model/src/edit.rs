@@ -41,9 +41,9 @@ pub enum FieldEdit {
         /// Whether `from` names the local space; if not, any local space fits.
         names_space: bool,
     },
-    /// Replace the audience. Needs format 4.
+    /// Replace the audience.
     Audience(BTreeSet<String>),
-    /// Replace the links. Needs format 4.
+    /// Replace the links.
     Links(Vec<Link>),
 }
 

@@ -25,7 +25,7 @@ pub struct FeatureMapSummary {
     pub sha256: [u8; 32],
 }
 
-/// How good a map was when the node built it. Only its anchor stores this. Needs format 4.
+/// How good a map was when the node built it. Only its anchor stores this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapQuality {
     /// Landmarks in the map.

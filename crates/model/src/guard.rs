@@ -22,7 +22,7 @@ pub struct Guard {
     pub circle: Option<(GeoPoint, Meters)>,
     /// Its creator.
     pub creator: Option<String>,
-    /// Who must see it. Anyone but the default, who sees no restricted anchor, needs format 4.
+    /// Who must see it. The default viewer sees no restricted anchor.
     pub viewer: Viewer,
 }
 

@@ -16,7 +16,7 @@ pub const SOURCES_RADIUS_M: f64 = TARGET_M_MAX + DRIFT_M_MAX;
 /// Bytes of an encoded link, at most.
 pub const LINK_BYTES: usize = 80;
 
-/// The pose of the anchor that stores it, in the frame of `target`. Needs format 4.
+/// The pose of the anchor that stores it, in the frame of `target`.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Link {
     /// The other anchor.

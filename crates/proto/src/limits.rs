@@ -125,25 +125,12 @@ pub const JPEG_BYTES_MAX: usize = 1 << 20;
 
 /// What `GetServerInfo` lists on a node that takes JPEG frames.
 pub const FEATURE_JPEG: &str = "jpeg";
-/// What `GetServerInfo` lists once the cluster knows audiences, links, their filters and `HostAnchor`. An
-/// earlier release ignores such fields over gRPC.
-pub const FEATURE_FORMAT_4: &str = "format-4";
-/// The same for data format 5.
-pub const FEATURE_FORMAT_5: &str = "format-5";
-/// The same for data format 6.
-pub const FEATURE_FORMAT_6: &str = "format-6";
-/// The same for data format 7.
-pub const FEATURE_FORMAT_7: &str = "format-7";
-/// The same for data format 8.
-pub const FEATURE_FORMAT_8: &str = "format-8";
-/// The same for data format 9.
+/// What `GetServerInfo` lists in a cluster of data format 9 or later, which the SDKs and commands need.
 pub const FEATURE_FORMAT_9: &str = "format-9";
-/// The same for data format 10.
+/// What `GetServerInfo` lists once the cluster has data format 10.
 pub const FEATURE_FORMAT_10: &str = "format-10";
 /// Bytes of the evidence in a request or response of Localize, at most.
 pub const LOCALIZE_EVIDENCE_BYTES_MAX: usize = 8_192;
-/// The first backup format that may hold audiences and links.
-pub const BACKUP_FORMAT_2: u32 = 2;
 /// The backup format whose accounts have blocks, erasures and issuers for known ids.
 pub const BACKUP_FORMAT_3: u32 = 3;
 

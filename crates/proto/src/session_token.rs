@@ -64,8 +64,6 @@ struct Span {
 }
 
 const FORMAT: u8 = 2;
-/// Its entries have no shard time. It is still read.
-const FORMAT_WITHOUT_TIME: u8 = 1;
 /// Entry flags: the range begins where the one before ended; the range reaches the last key.
 const TOUCHES: u8 = 1;
 const ENDLESS: u8 = 2;
@@ -269,11 +267,9 @@ impl SessionToken {
     /// Returns whether the segment has a key that was noted in another incarnation before.
     fn read_segment(&mut self, rest: &mut &[u8], entries_left: &mut usize) -> Option<bool> {
         let segment = *rest;
-        let has_time = match rest.try_get_u8().ok()? {
-            FORMAT => true,
-            FORMAT_WITHOUT_TIME => false,
-            _ => return None,
-        };
+        if rest.try_get_u8().ok()? != FORMAT {
+            return None;
+        }
         let body_bytes = usize::try_from(get_varint(rest)?).ok()?;
         let (mut body, after) = rest.split_at_checked(body_bytes)?;
         let checked_bytes = segment.len() - after.len();
@@ -289,7 +285,7 @@ impl SessionToken {
             let end = if flags & ENDLESS != 0 { None } else { Some(get_key(&mut body)?) };
             let incarnation = u32::try_from(get_varint(&mut body)?).ok()?;
             let version = Version { incarnation, revision: get_varint(&mut body)? };
-            let shard_time = Timestamp(if has_time { get_varint(&mut body)? } else { 0 });
+            let shard_time = Timestamp(get_varint(&mut body)?);
             let range = KeyRange { start: Key(start), end: end.map(Key) };
             disagrees |= !matches!(self.demand(&range, incarnation), Demand::Reached { .. });
             self.note(&range, Moment { version, shard_time });

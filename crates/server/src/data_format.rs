@@ -3,7 +3,7 @@
 //! The stamp is read before any other file. The stores discard what they cannot decode and rebuild
 //! it, so data of a newer release must never reach them. A directory without a stamp has format 1.
 //!
-//! A start raises the stamp only to the oldest format that this build writes, so that it can be rolled
+//! A start raises the stamp only to the previous release's format (`migrate`), so that it can be rolled
 //! back. It reaches [`DATA_FORMAT`] in a new cluster, and when an upgrade is finalized. The stamp is
 //! also the oldest protocol version that the node offers: the two are numbered alike.
 //!
@@ -14,6 +14,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use anchorhold_consensus::PREVIOUS_FORMAT;
 use anchorhold_storage::replace_file;
 use serde::{Deserialize, Serialize};
 
@@ -22,8 +23,8 @@ use crate::error::DataDirError;
 /// The format that this build writes once it is finalized. It reads this one and all earlier ones.
 pub const DATA_FORMAT: u32 = 10;
 
-/// The oldest format that this build writes. A directory keeps a later one until it is finalized.
-const PREVIOUS_FORMAT: u32 = 2;
+/// The format of a directory without a stamp.
+pub(crate) const UNSTAMPED_FORMAT: u32 = 1;
 
 pub(crate) const STAMP_FILE: &str = "format";
 
@@ -49,16 +50,21 @@ pub(crate) fn check(dir: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Durably raises the stamp to the oldest format that this build writes, and returns the stamp. Call
-/// it before the stores are opened.
+/// The format of a data directory.
 ///
 /// # Errors
-/// [`DataDirError`] if the stamp cannot be read or written.
+/// [`DataDirError`] if the stamp cannot be read.
+pub(crate) fn of(dir: &Path) -> Result<u32, DataDirError> {
+    Ok(read(dir)?.map_or(UNSTAMPED_FORMAT, |stamp| stamp.data_format))
+}
+
+/// The format in which a node runs on a directory that is new, or has passed `migrate`.
+///
+/// # Errors
+/// [`DataDirError`] if the stamp cannot be read.
 pub(crate) fn stamp(dir: &Path) -> Result<u32, DataDirError> {
-    match read(dir)? {
-        Some(Stamp { data_format, .. }) if PREVIOUS_FORMAT <= data_format => Ok(data_format),
-        Some(_) | None => write(dir, PREVIOUS_FORMAT).map(|()| PREVIOUS_FORMAT),
-    }
+    // Somebody may have removed the file since.
+    Ok(of(dir)?.max(PREVIOUS_FORMAT))
 }
 
 /// Replaces the stamp, atomically and durably.
@@ -89,12 +95,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_without_a_stamp_is_accepted_and_stamped_for_the_previous_release() {
+    fn a_directory_without_a_stamp_is_accepted_and_a_stamp_keeps_its_form() {
         let dir = tempfile::tempdir().unwrap();
         check(dir.path()).unwrap();
-        stamp(dir.path()).unwrap();
+        assert_eq!((of(dir.path()).unwrap(), stamp(dir.path()).unwrap()), (1, 9));
+        write(dir.path(), 9).unwrap();
         check(dir.path()).unwrap();
-        let expected = format!("{{\"data_format\":2,\"written_by\":\"{}\"}}\n", crate::VERSION);
+        let expected = format!("{{\"data_format\":9,\"written_by\":\"{}\"}}\n", crate::VERSION);
         assert_eq!(fs::read_to_string(dir.path().join("format")).unwrap(), expected);
     }
 
@@ -104,7 +111,7 @@ mod tests {
         let newer = r#"{"data_format":99,"written_by":"9.0.0","added_later":true}"#;
         fs::write(dir.path().join("format"), newer).unwrap();
         assert!(matches!(check(dir.path()), Err(DataDirError::NewerFormat { found: 99, .. })));
-        stamp(dir.path()).unwrap();
+        assert_eq!(stamp(dir.path()).unwrap(), 99);
         assert_eq!(fs::read_to_string(dir.path().join("format")).unwrap(), newer);
     }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use anchorhold_consensus::JoinError;
+use anchorhold_consensus::{JoinError, PREVIOUS_FORMAT};
 use anchorhold_model::NodeId;
 use anchorhold_storage::StateError;
 
@@ -64,6 +64,20 @@ pub enum NodeError {
         address: String,
         /// The file that keeps this directory refused.
         marker: PathBuf,
+    },
+    /// Its data directory needs a migration, and a peer still runs in an older format.
+    #[error(
+        "the node at {address} runs with data format {format}, and this one would raise the whole \
+         cluster to format {PREVIOUS_FORMAT}, which cannot be undone. Nothing was changed. Take a \
+         backup, stop all nodes, replace the binary, and start all nodes. If all nodes have \
+         release 0.8.0, you can instead start this one with that release again, run `anchorhold \
+         cluster finalize`, and upgrade node by node"
+    )]
+    OlderClusterRuns {
+        /// The peer's address.
+        address: String,
+        /// The peer's format.
+        format: u32,
     },
     /// It was started for salvage, and no failover is known to name it.
     #[error(

@@ -30,6 +30,7 @@ pub mod config;
 pub mod data_format;
 pub mod deadline;
 pub mod error;
+mod migrate;
 pub mod protocol;
 pub mod report;
 pub mod seams;

@@ -44,8 +44,7 @@ use crate::protocol::ShardError;
 /// A search makes the signatures of about 24 hosted maps, in all of its shards together.
 const ENCODED_LANDMARKS_MAX: f64 = 131_072.0;
 
-/// Options of a search. They follow the serialized `v1::Observation` as fields that it does not have, so
-/// a node of 0.2.0 skips them.
+/// Options of a search. They follow the serialized `v1::Observation` as fields that it does not have.
 #[derive(prost::Message)]
 pub(crate) struct SearchOptions {
     /// This is the second search, which takes more time to rank and try the maps.
@@ -54,7 +53,7 @@ pub(crate) struct SearchOptions {
     /// The shard's share of the frame's candidates, and so of its budget. 0 means all.
     #[prost(double, tag = "1001")]
     pub(crate) share: f64,
-    /// The frame's time, and the evidence of the shard's candidates. Both need format 6.
+    /// The frame's time, and the evidence of the shard's candidates.
     #[prost(double, optional, tag = "1002")]
     pub(crate) time_s: Option<f64>,
     #[prost(bytes = "bytes", tag = "1003")]

@@ -34,6 +34,7 @@ pub mod system;
 mod tls;
 mod waiting;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,6 +68,7 @@ use crate::maintenance::compaction::Renewal;
 use crate::maintenance::kept_maps;
 use crate::maintenance::purge::Purge;
 use crate::maintenance::scrub::Scrub;
+use crate::migrate;
 use crate::scheduler::quorum_watch;
 
 pub use crate::error::NodeError;
@@ -159,7 +161,7 @@ impl Node {
         let http = bind_http(&config).await?.map(|port| tls.secure_http(port));
         let (http_address, probes) = (http.as_ref().map(|port| port.address), Probes::serve(http));
         copies::refuse_copy(&config, &data_dir, &seams).await?;
-        let (disk, stores) = open_stores(&config, &seams).await?;
+        let (disk, stores) = open_stores(&config, &data_dir, &seams).await?;
         let bound = tls.secure_ports(bind(&config, &*seams.listen, http_address).await?);
         let registration = registration(&config, &bound.addresses());
         let consensus_seams = seams.consensus(&stores, random.random());
@@ -207,7 +209,7 @@ impl Node {
             aliked,
         });
         let core = Arc::new(core.with_histories(derived.histories));
-        let join = config.join.iter().collect::<std::collections::BTreeSet<_>>();
+        let join = config.join.iter().collect::<BTreeSet<_>>();
         core.join_addresses.store(join.len(), std::sync::atomic::Ordering::Relaxed);
         calls.set_core(&core);
         let ports = (bound, probes, seams.console);
@@ -429,14 +431,21 @@ fn repair_aliases(core: Arc<Core>, data_dir: &Arc<DataDir>) -> impl Future<Outpu
     })
 }
 
-/// Opens the stores, once there is room for that.
+/// Migrates the directory and opens the stores, once there is room for that.
 async fn open_stores(
     config: &NodeConfig,
+    data_dir: &DataDir,
     seams: &NodeSeams,
 ) -> Result<(Arc<Disk>, Stores), NodeError> {
     let disk = Disk::new(Arc::clone(&seams.open), &config.data_dir, config.disk.clone());
     disk.prepare().await;
-    data_format::stamp(&config.data_dir)?;
+    // A new node has no peers to ask: `identify` gives it the stamp of its cluster.
+    let mut peers = BTreeSet::new();
+    if data_dir.identity()?.is_some() {
+        peers.extend(data_dir.peers().into_iter().map(|(_, address)| address));
+        peers.extend(config.join.iter().cloned());
+    }
+    migrate::run(&config.data_dir, peers, &*seams.dial).await?;
     #[cfg(debug_assertions)]
     if seams.hooks.has(anchorhold_consensus::hooks::Mutant::StampAtStart) {
         data_format::write(&config.data_dir, DATA_FORMAT)?;

@@ -87,9 +87,9 @@ pub enum NodeRequest {
     View(ViewRequest),
     /// The node's `[placement]` settings.
     PlacementSettings,
-    /// Open a view of the changes after a position, and read its first page. Needs format 3.
+    /// Open a view of the changes after a position, and read its first page.
     ViewChanges(backup::ViewChanges),
-    /// How far the node's replicas of these shards have come. Needs format 3.
+    /// How far the node's replicas of these shards have come.
     ReplicaPositions(Vec<ShardId>),
     /// Say which nodes you cannot reach, and which certificates you use.
     Links,
@@ -195,13 +195,13 @@ pub enum NodeReply {
     Delivery(DeliveryReport),
     /// To `CheckCatalog`.
     CheckRequested,
-    /// To `Status`, if a replica's report has an extension. Needs format 7.
+    /// To `Status`, if a replica's report has an extension.
     ExtendedStatus(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>),
     /// To `IssuerKeys`: a `StoredKeySet` as JSON, if the node has one.
     IssuerKeys(Option<String>),
     /// As `ExtendedStatus`, if the node has findings. Each is a serialized `Finding`.
     StatusWithFindings(Box<ReportDifference>, Vec<(ShardId, ReportExtension)>, Vec<Vec<u8>>),
-    /// As `StatusWithFindings`, with the bytes that the removal of each replica would free. Needs format 9.
+    /// As `StatusWithFindings`, with the bytes that the removal of each replica would free.
     StatusOfFullDisk(
         Box<ReportDifference>,
         Vec<(ShardId, ReportExtension)>,
@@ -346,14 +346,14 @@ pub enum ShardRequest {
         /// How to read.
         read: Read,
     },
-    /// How much the shard holds. Needs format 3.
+    /// How much the shard holds.
     Usage {
         /// How to read.
         read: Read,
     },
-    /// The anchors that share the most radio ids. Needs format 3.
+    /// The anchors that share the most radio ids.
     Radio(radio::RadioQuery),
-    /// How much the shard holds of one creator. Needs format 4.
+    /// How much the shard holds of one creator.
     CreatorUsage {
         /// The account's keys.
         keys: KeyRange,
@@ -362,7 +362,7 @@ pub enum ShardRequest {
         /// How to read.
         read: Read,
     },
-    /// The first stored anchors of one creator, expired ones too. Needs format 5.
+    /// The first stored anchors of one creator, expired ones too.
     CreatorRows {
         /// The account's keys.
         keys: KeyRange,
@@ -373,9 +373,9 @@ pub enum ShardRequest {
     },
     /// As `Radio`, but creators take turns, after these in their order.
     Linked(radio::RadioQuery, Vec<String>),
-    /// Count the anchors of a listing, whatever its limit. Needs format 8.
+    /// Count the anchors of a listing, whatever its limit.
     Count(ListQuery, Grouping),
-    /// The first anchors of a listing after a place in another order. Needs format 8.
+    /// The first anchors of a listing after a place in another order.
     Ordered(ListQuery, Order, Option<SortKey>),
 }
 
@@ -659,13 +659,13 @@ pub enum ShardError {
         /// What it did not understand.
         reason: String,
     },
-    /// No replica has the feature map's file. Needs format 7.
+    /// No replica has the feature map's file.
     #[error(
         "the feature map is lost, because no replica has an intact copy: upload it again, or run \
          `anchorhold backup restore LOCATION --maps-only --id ID`"
     )]
     MapLost,
-    /// The replica is current, but its search has no answer now. Needs format 9.
+    /// The replica is current, but its search has no answer now.
     #[error("the search gave up: {reason}")]
     SearchGaveUp {
         /// Why.

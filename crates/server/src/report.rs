@@ -44,7 +44,7 @@ pub struct NodeReport {
     pub clock_offset_ms: Option<i64>,
     /// What the last round of scrubbing found damaged, for people.
     pub damage: Vec<String>,
-    /// Its findings, if it runs release 0.7.0 before format 8.
+    /// Always empty. It keeps the positions of the later fields.
     #[serde(rename = "tls")]
     pub sentences: Sentences,
     /// Its findings. They are sent beside the report, because the encoding of a released
@@ -63,7 +63,7 @@ pub struct NodeReport {
     pub replicas: BTreeMap<ShardId, Arc<ReplicaReport>>,
 }
 
-/// A node's findings as release 0.7.0 sends them before format 8.
+/// The retired form of the findings in a [`NodeReport`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sentences {
     /// What needs attention.
@@ -141,14 +141,14 @@ pub struct ReplicaReport {
     pub extension: ReportExtension,
 }
 
-/// What format 7 adds to a [`ReplicaReport`]. Before that format it is the default.
+/// The fields of a [`ReplicaReport`] that are sent beside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportExtension {
     /// How many of the bytes stored are feature maps; `None` while they are being counted.
     pub map_bytes: Option<u64>,
     /// Whether a chunk of a snapshot has arrived within `placement.operator_ms_max`.
     pub has_recent_chunk: bool,
-    /// On a full disk, from format 9 on: the bytes that the replica's removal would free now. Sent beside
+    /// On a full disk: the bytes that the replica's removal would free now. Sent beside
     /// the other fields.
     #[serde(skip)]
     pub freeable_bytes: Option<u64>,

@@ -1,6 +1,7 @@
 //! This build against what earlier releases stored and offered, as recorded in `tests/releases`.
 
 mod device;
+mod migration;
 mod queries;
 mod rolling;
 mod two_parts;
@@ -18,8 +19,10 @@ use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use serde_json::Value;
 
 /// The recorded releases, newest first.
-const COMMITS: [&str; 8] =
-    ["c7ae13a", "eb5b640", "0eb199f", "faa8318", "187d487", "30087d7", "5c42b09", "c85054f"];
+const COMMITS: [&str; 9] = [
+    "dc38d13", "c7ae13a", "eb5b640", "0eb199f", "faa8318", "187d487", "30087d7", "5c42b09",
+    "c85054f",
+];
 
 fn release(commit: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("releases").join(commit)
@@ -252,14 +255,19 @@ fn stamp(directory: &Path, node: &str) -> u64 {
     serde_json::from_slice::<Value>(&stamp).unwrap()["data_format"].as_u64().unwrap()
 }
 
-/// Starts the recorded nodes, compares each one's own copy with the release's export, writes, and
-/// finalizes the upgrade.
+/// Starts the recorded nodes, and checks them.
 async fn check_data(directory: &Path) {
-    let nodes = topology(directory).nodes();
     let recorded = stamp(directory, "a1");
-    let _permit = reserve_nodes(nodes.len()).await;
+    let _permit = reserve_nodes(topology(directory).nodes().len()).await;
     let mut cluster = prepare(directory, topology(directory), "");
     cluster.start_all(|_| {}).await.unwrap();
+    check_running(cluster, directory, recorded).await;
+}
+
+/// Compares each node's own copy with the export of the release whose format is `recorded`, writes, and
+/// finalizes the upgrade.
+async fn check_running(cluster: ProcessCluster, directory: &Path, recorded: u64) {
+    let nodes = topology(directory).nodes();
     check_account(&cluster, directory).await;
 
     // The export reads one replica of each shard; the digests cover the others.
@@ -269,7 +277,7 @@ async fn check_data(directory: &Path) {
     }
     run(&["anchor", "put", "--lat=47", "--lon=8"]).unwrap();
     for node in &nodes {
-        assert_eq!(stamp(directory, &node.name), recorded.max(2), "{}", node.name);
+        assert_eq!(stamp(directory, &node.name), 9, "{}", node.name);
     }
     if 3 <= recorded {
         check_format_3(&cluster, directory).await;
@@ -281,12 +289,9 @@ async fn check_data(directory: &Path) {
     if 5 <= recorded {
         check_erasure(&cluster, directory);
     }
-    for node in &nodes {
-        assert_eq!(directory.join(&node.name).join("maps").exists(), 7 <= recorded);
-    }
     check_no_duplicate(&cluster);
-    run(&["cluster", "finalize"]).unwrap();
     check_conversion(&cluster, directory).await;
+    run(&["cluster", "finalize"]).unwrap();
     for node in &nodes {
         assert_eq!(stamp(directory, &node.name), 10, "{}", node.name);
         let log = cluster.log(&node.name).unwrap();
@@ -405,9 +410,9 @@ async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) 
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
-async fn the_continuous_backups_of_releases_0_4_to_0_7_restore_with_their_blocks_and_erasures() {
+async fn the_continuous_backups_of_releases_0_4_to_0_8_restore_with_their_blocks_and_erasures() {
     let _permit = reserve_nodes(3).await;
-    for commit in ["faa8318", "0eb199f", "eb5b640", "c7ae13a"] {
+    for commit in ["faa8318", "0eb199f", "eb5b640", "c7ae13a", "dc38d13"] {
         let (cluster, directory) = restore_backup_of(commit).await;
         check_format_4(&cluster, directory.path());
         check_block(&cluster, directory.path());
@@ -483,8 +488,6 @@ async fn the_backup_of_release_0_1_is_followed_and_pruned_after_the_upgrade() {
     };
     let old = run("backup list backups").unwrap()[0]["name"].clone();
     until("an anchor", || async { run("anchor put --lat=47 --lon=8 --alias=new") }).await;
-    assert!(run("backup follow backups").unwrap_err().contains("cluster finalize"));
-    until("the finalization", || async { run("cluster finalize") }).await;
     follow_once(&cluster, directory.path()).await;
     run("anchor rm alias:new").unwrap();
     let restored = run("backup restore backups --missing-only").unwrap();

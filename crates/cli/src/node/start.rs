@@ -179,9 +179,10 @@ async fn serve(args: &StartArgs, config: NodeConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A copy gets the exit code after which a supervisor does not start it again.
+/// A copy, or a node that must not migrate, gets the exit code after which a supervisor does not start it
+/// again.
 fn with_exit(error: NodeError) -> anyhow::Error {
-    if matches!(error, NodeError::Copied { .. }) {
+    if matches!(error, NodeError::Copied { .. } | NodeError::OlderClusterRuns { .. }) {
         return Failure::new(Exit::Usage, error.to_string(), "").into();
     }
     error.into()

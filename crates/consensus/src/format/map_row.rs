@@ -3,7 +3,7 @@
 //! | form | value |
 //! |---|---|
 //! | inline | the row format, the map's summary, its content (`model::row`) |
-//! | reference, from format 7 on | `FF`, the CRC32C of the content (`u32`, little-endian), the inline value without the content |
+//! | reference | `FF`, the CRC32C of the content (`u32`, little-endian), the inline value without the content |
 //!
 //! The form is each node's own choice. Sizes count the inline form and digests the reference, so
 //! replicas agree whichever they hold.

@@ -6,47 +6,30 @@
 
 use anchorhold_proto::peer_v1::ProtocolRange;
 
-/// The protocol versions that this build speaks. Version 1 has no fence, so a node that speaks it
-/// would let a failed-over region back in. A node offers those from its format stamp on, so one
-/// with the data of release 0.1.0 offers 2. A peer must also offer [`PREVIOUS`] or a later one.
-pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: 2, max: FORMAT_10 };
-/// The newest version of the previous release, which is the oldest that may be a peer.
-const PREVIOUS: u32 = FORMAT_9;
+/// The protocol versions that this build speaks. A node offers those from its format stamp on.
+pub(crate) const SUPPORTED: ProtocolRange = ProtocolRange { min: PREVIOUS_FORMAT, max: FORMAT_10 };
 
-/// The format of release 0.2.0. A feature names the format that brought it, never the newest one: it
+/// The format of the previous release, 0.8.0, and the oldest in which a node runs.
+pub const PREVIOUS_FORMAT: u32 = 9;
+/// The format of release 0.9.0. A feature names the format that brought it, never the newest one: it
 /// must go on working while a later upgrade is not finalized.
-pub const FORMAT_3: u32 = 3;
-/// The format of release 0.3.0.
-pub const FORMAT_4: u32 = 4;
-/// The format of release 0.4.0.
-pub const FORMAT_5: u32 = 5;
-/// The format of release 0.5.0.
-pub const FORMAT_6: u32 = 6;
-/// The format of release 0.6.0.
-pub const FORMAT_7: u32 = 7;
-/// The format of release 0.7.0.
-pub const FORMAT_8: u32 = 8;
-/// The format of release 0.8.0.
-pub const FORMAT_9: u32 = 9;
-/// The format of release 0.9.0.
 pub const FORMAT_10: u32 = 10;
 
 /// Why two nodes cannot talk. The text reads the same in the logs of both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ProtocolError {
-    /// The peer sent no range.
+    /// The peer is older than the previous release, or sent no range.
     #[error(
-        "a node runs a release without protocol versions (c85054f or older), which cannot be in \
-         one cluster with a newer one: stop all nodes, replace the binary, and start all nodes"
-    )]
-    Unversioned,
-    /// The peer is older than the previous release.
-    #[error(
-        "a node runs a release older than 0.8.0, which cannot be in one cluster with 0.9.0: \
-         upgrade all nodes to 0.8.0 first, one release at a time, or stop all nodes, replace the \
-         binary, and start all nodes"
+        "a node runs a release older than 0.8.0, which cannot be in one cluster with this one: \
+         stop all nodes, replace the binary, and start all nodes"
     )]
     TooOld,
+    /// A new node would finalize the cluster by joining it.
+    #[error(
+        "the cluster has data format {format}, and this release joins only one of format \
+         {PREVIOUS_FORMAT} or later: run `anchorhold cluster finalize` with release 0.8.0 first"
+    )]
+    OldFormat { format: u32 },
     /// The ranges do not overlap.
     #[error(
         "the nodes have no protocol version in common (one speaks {}-{}, the other {}-{}): \
@@ -64,8 +47,18 @@ pub(crate) fn negotiate(
     own: ProtocolRange,
     peer: Option<ProtocolRange>,
 ) -> Result<u32, ProtocolError> {
-    let peer = peer.ok_or(ProtocolError::Unversioned)?;
-    if peer.max < PREVIOUS { Err(ProtocolError::TooOld) } else { highest_common(own, peer) }
+    let peer = peer.filter(|peer| PREVIOUS_FORMAT <= peer.max).ok_or(ProtocolError::TooOld)?;
+    highest_common(own, peer)
+}
+
+/// The format stamp that a new node gets from a member which offers these versions.
+///
+/// # Errors
+/// [`ProtocolError`] if the two cannot talk, or the cluster's format is one in which no node runs.
+pub(crate) fn format_to_join(member: Option<ProtocolRange>) -> Result<u32, ProtocolError> {
+    negotiate(SUPPORTED, member)?;
+    let format = member.map_or(0, |range| range.min);
+    if format < PREVIOUS_FORMAT { Err(ProtocolError::OldFormat { format }) } else { Ok(format) }
 }
 
 fn highest_common(own: ProtocolRange, peer: ProtocolRange) -> Result<u32, ProtocolError> {
@@ -103,17 +96,25 @@ mod tests {
             let own = ProtocolRange { min: stamp, ..SUPPORTED };
             for max in 2..=8 {
                 let error = negotiate(own, Some(ProtocolRange { min: 2, max })).unwrap_err();
-                assert!(error.to_string().contains("upgrade all nodes to 0.8.0 first"), "{error}");
+                assert!(
+                    error.to_string().contains("stop all nodes, replace the binary"),
+                    "{error}"
+                );
             }
         }
     }
 
     #[test]
-    fn the_previous_release_and_this_one_are_accepted_with_data_of_any_earlier_format() {
-        for stamp in 2..=9 {
-            let own = ProtocolRange { min: stamp, ..SUPPORTED };
-            assert_eq!(negotiate(own, Some(ProtocolRange { min: stamp, max: 9 })), Ok(9));
-            assert_eq!(negotiate(own, Some(own)), Ok(SUPPORTED.max));
-        }
+    fn the_previous_release_and_this_one_are_accepted_until_the_upgrade_is_finalized() {
+        assert_eq!(negotiate(SUPPORTED, Some(ProtocolRange { min: 9, max: 9 })), Ok(9));
+        assert_eq!(negotiate(SUPPORTED, Some(SUPPORTED)), Ok(10));
+    }
+
+    #[test]
+    fn a_new_node_joins_no_cluster_below_the_previous_format() {
+        let join = |min, max| format_to_join(Some(ProtocolRange { min, max }));
+        assert_eq!([join(9, 9), join(9, 10), join(10, 10)], [Ok(9), Ok(9), Ok(10)]);
+        assert_eq!(join(8, 9), Err(ProtocolError::OldFormat { format: 8 }));
+        assert_eq!([join(8, 8), format_to_join(None)], [Err(ProtocolError::TooOld); 2]);
     }
 }

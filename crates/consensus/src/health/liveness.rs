@@ -194,7 +194,6 @@ mod tests {
             is_control_waiting: false,
             is_data_connected: true,
             is_data_heard: false,
-            has_receipts: true,
         },
     };
     const HEARD: Observation = Observation { is_heard: true, ..SILENT };

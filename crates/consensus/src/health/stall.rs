@@ -17,8 +17,6 @@ pub(crate) struct Streams {
     pub(crate) is_data_connected: bool,
     /// Whether anything has arrived on the data stream since the last tick.
     pub(crate) is_data_heard: bool,
-    /// Whether the format has padded probes and receipts. Without them a long frame looks like a stall.
-    pub(crate) has_receipts: bool,
 }
 
 /// The streams to dial again.
@@ -55,12 +53,11 @@ impl StallTimers {
             is_over
         };
         let is_quiet = !seen.is_data_heard;
-        let data_timeout = if seen.has_receipts { timeout } else { 4 * timeout };
         self.stalled = Stalled {
             control: expires(&mut self.control, seen.is_control_waiting, timeout),
-            data: expires(&mut self.data, seen.is_data_connected && is_quiet, data_timeout),
+            data: expires(&mut self.data, seen.is_data_connected && is_quiet, timeout),
         };
-        let is_failing = seen.has_receipts && is_quiet && !is_silent;
+        let is_failing = is_quiet && !is_silent;
         self.is_blocked |= expires(&mut self.data_total, is_failing, 2 * timeout);
         // A peer that has stopped altogether is only silent.
         self.is_blocked &= !expires(&mut self.silent, is_silent, timeout) && is_quiet;
@@ -74,14 +71,13 @@ mod tests {
     /// Each letter is a second: `.` a response on the data stream, `q` none, `x` no data connection, `s`
     /// a silent peer, `c` a control stream that waits. Returns `C` or `D` for a stream that is dialed
     /// again, and `B` while the peer is blocked.
-    fn run(seconds: &str, has_receipts: bool) -> String {
+    fn run(seconds: &str) -> String {
         let (mut timers, second) = (StallTimers::default(), Duration::from_secs(1));
         let tick = |letter| {
             let seen = Streams {
                 is_control_waiting: letter == 'c',
                 is_data_connected: !"xs".contains(letter),
                 is_data_heard: ".c".contains(letter),
-                has_receipts,
             };
             timers.observe(seen, second, 4 * second, letter == 's');
             let Stalled { control, data } = timers.stalled;
@@ -102,12 +98,7 @@ mod tests {
             ("qqqqqqqqsssss", "...D...BBBB.."),
             ("ccc.cccc....", ".......C...."),
         ] {
-            assert_eq!(run(seconds, true), expected, "{seconds}");
+            assert_eq!(run(seconds), expected, "{seconds}");
         }
-    }
-
-    #[test]
-    fn before_format_7_a_frame_gets_more_time_and_no_peer_is_blocked() {
-        assert_eq!(run(&"q".repeat(18), false), "...............D..");
     }
 }

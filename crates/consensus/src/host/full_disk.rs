@@ -22,7 +22,6 @@ use anchorhold_storage::{GroupId, StateError};
 use super::Host;
 use crate::format::header::Header;
 use crate::format::keys::{self, Place};
-use crate::format::protocol::FORMAT_9;
 use crate::format::{damaged, wire};
 use crate::state_machine::pending_splits::group_of;
 use crate::state_machine::stale_copy;
@@ -34,7 +33,7 @@ pub struct FullDisk<'a>(pub &'a Host);
 impl FullDisk<'_> {
     /// The bytes that the removal of each replica would free: its rows, and the map files that nothing else
     /// here needs. They are all 0 while space is still returning, as after a removal, and while no file
-    /// may go. Empty unless the disk is full and the cluster has format 9.
+    /// may go. Empty unless the disk is full.
     pub fn freeable_bytes(self) -> BTreeMap<ShardId, u64> {
         let (host, maps) = (self.0, &self.0.parts().maps);
         if !self.applies() {
@@ -52,9 +51,9 @@ impl FullDisk<'_> {
         replicas.collect()
     }
 
-    /// Whether this node's disk is full. Before format 9 a start would not find a replica without files.
+    /// Whether this node's disk is full.
     pub(crate) fn applies(self) -> bool {
-        self.0.protocol().has_format(FORMAT_9) && self.0.fitness().is_disk_full()
+        self.0.fitness().is_disk_full()
     }
 
     /// Steps 3 and 4, if the disk is full. The replica's record says that it is gone, and its log is dropped.

@@ -8,14 +8,14 @@ use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogRejection, Failover, NodeState,
 };
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
-use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer, ProtocolRange};
+use anchorhold_proto::peer_v1::{JoinReply, JoinRequest, PeerEndpoint as KnownPeer};
 use bytes::Bytes;
 use futures::future::join_all;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::config::Identity;
-use crate::format::protocol::{self, ProtocolError};
+use crate::format::protocol;
 use crate::host::{ANNOUNCE_TIMEOUT, Host, NodeRegistration};
 use crate::host::{catalog_recovery, copy_check};
 use crate::read::ReadLevel;
@@ -58,20 +58,6 @@ pub struct Joined {
 ///
 /// # Errors
 /// What each address answered, if none took the node in.
-pub async fn join(
-    addresses: &[String],
-    instance: u128,
-    node: &NodeRegistration,
-    seams: &Seams,
-) -> Result<(Identity, Vec<(NodeId, String)>), JoinError> {
-    let joined = join_with_failovers(addresses, instance, node, seams).await?;
-    Ok((joined.identity, joined.peers))
-}
-
-/// As [`join`], and also returns the cluster's failover records.
-///
-/// # Errors
-/// What each address answered, if none took the node in.
 pub async fn join_with_failovers(
     addresses: &[String],
     instance: u128,
@@ -103,15 +89,7 @@ async fn nodes_at(address: &str, seams: &Seams) -> Vec<(String, Result<Channel, 
 }
 
 /// Checks that a member of any cluster answers at an address (`host:port`), with or without a quorum.
-///
-/// # Errors
-/// What happened instead.
-pub async fn probe_member(address: &str, seams: &Seams) -> Result<(), Status> {
-    let best = probe_members(address, seams).await.into_iter().min_by_key(Result::is_err);
-    best.unwrap_or_else(|| Err(Status::unavailable("the name has no address")))
-}
-
-/// As [`probe_member`], with the answer of each node that the address stands for.
+/// Returns the answer of each node that the address stands for.
 pub async fn probe_members(address: &str, seams: &Seams) -> Vec<Result<(), Status>> {
     let nodes = nodes_at(address, seams).await;
     join_all(nodes.into_iter().map(|(_, channel)| probe(channel))).await
@@ -121,7 +99,7 @@ async fn probe(channel: Result<Channel, String>) -> Result<(), Status> {
     let mut client = PeerClient::new(channel.map_err(Status::invalid_argument)?);
     match tokio::time::timeout(ONE_ANSWER_MAX, client.get_protocol(protocol::SUPPORTED)).await {
         Ok(Ok(_)) => Ok(()),
-        // A release without protocol versions.
+        // A member that is too old to join still keeps this node from creating a second cluster.
         Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(()),
         Ok(Err(status)) => Err(status),
         Err(_) => Err(Status::deadline_exceeded("no answer in time")),
@@ -183,7 +161,7 @@ async fn catch_up_with_failovers(host: &Host) {
 }
 
 async fn ask(channel: Channel, instance: u128, node: &NodeRegistration) -> Result<Joined, String> {
-    let format = check_protocol(channel.clone()).await?.min.max(protocol::SUPPORTED.min);
+    let format = check_protocol(channel.clone()).await?;
     let reply = send(channel, None, instance, node).await;
     let reply = reply.map_err(|status| status.message().to_owned())?;
     let cluster_id: [u8; 16] =
@@ -200,19 +178,15 @@ async fn ask(channel: Channel, instance: u128, node: &NodeRegistration) -> Resul
     Ok(Joined { identity, peers, failovers, format })
 }
 
-/// Asked before the first Join, because a release without protocol versions would register this node
-/// and then refuse to talk to it.
-async fn check_protocol(channel: Channel) -> Result<ProtocolRange, String> {
-    let mut client = PeerClient::new(channel);
-    let offered = match client.get_protocol(protocol::SUPPORTED).await {
-        Ok(range) => range.into_inner(),
-        Err(status) if status.code() == Code::Unimplemented => {
-            return Err(ProtocolError::Unversioned.to_string());
-        }
+/// Returns the cluster's format. Asked before the first Join, because a cluster that this node must not
+/// talk to would still register it.
+async fn check_protocol(channel: Channel) -> Result<u32, String> {
+    let offered = match PeerClient::new(channel).get_protocol(protocol::SUPPORTED).await {
+        Ok(range) => Some(range.into_inner()),
+        Err(status) if status.code() == Code::Unimplemented => None,
         Err(status) => return Err(status.message().to_owned()),
     };
-    protocol::negotiate(protocol::SUPPORTED, Some(offered)).map_err(|error| error.to_string())?;
-    Ok(offered)
+    protocol::format_to_join(offered).map_err(|error| error.to_string())
 }
 
 async fn send(

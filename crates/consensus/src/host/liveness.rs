@@ -31,7 +31,7 @@ impl NodeLiveness<'_> {
         peer.liveness().send_delay().max(peer.liveness().snapshot_delay.get().unwrap_or_default())
     }
 
-    /// What a peer has applied of the catalog, if it has said so in the last seconds. Release 0.7.0 does not before format 8.
+    /// What a peer has applied of the catalog, if it has said so in the last seconds.
     pub fn catalog_index(self, node: NodeId) -> Option<u64> {
         self.0.peers().get(node)?.liveness().catalog_index.get()
     }

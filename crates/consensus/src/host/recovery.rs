@@ -1,7 +1,7 @@
 //! Recovers a cluster from a lost quorum: a failover whose record names nodes and no region.
 //!
 //! ```text
-//! survey (changes nothing) ──▶ raise the survivors to format 3 ──▶ the run of a failover, over all shards
+//! survey (changes nothing) ──▶ the run of a failover, over all shards
 //! ```
 //!
 //! Not here: the run (`failover`), what is forced (`placement::failover::recovery`), whether a
@@ -23,7 +23,6 @@ use futures::future::join_all;
 use self::call::{RecoveryCall, RecoveryReply};
 use super::Host;
 use super::failover::{Inspection, Run, TakeoverError};
-use crate::format::protocol::FORMAT_3;
 use crate::seams::BoxFuture;
 
 /// Longest wait for one catalog command.
@@ -123,9 +122,6 @@ impl<'a> Recovery<'a> {
     /// Carries a recovery out, or finishes it. Keys without a usable replica start empty if they lie
     /// within one of `may_empty`. Returns all shards, which have leaders and are in the catalog here.
     ///
-    /// The survivors are raised to format 3, so that none can go back to a release before 0.2.0, which
-    /// would not fence the nodes that joined unseen.
-    ///
     /// # Errors
     /// [`TakeoverError`].
     pub async fn run(
@@ -134,10 +130,6 @@ impl<'a> Recovery<'a> {
         may_empty: Vec<KeyRange>,
         timeout: Duration,
     ) -> Result<Vec<ShardDescriptor>, TakeoverError> {
-        let node = self.host.identity().node_id;
-        // Every other survivor raises its stamp before it reads this node's next call.
-        let raised = self.host.peers().raise_stamp(FORMAT_3);
-        raised.map_err(|reason| TakeoverError::Node { node, reason })?;
         let shards = Run::new(self.host, record.clone(), may_empty).within(timeout).await?;
         if skips_fence(self.host, &record) {
             drop(self.host.record_failover(record).await);

@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 
 use super::Host;
 use crate::format::damaged;
-use crate::format::protocol::FORMAT_9;
 use crate::log::write;
 use crate::replica::Replica;
 use crate::replica::stale_copy::KeepError;
@@ -108,8 +107,7 @@ impl<'a> StaleCopies<'a> {
         let host = self.0;
         let timeout = if call.verify { VERIFY_TIMEOUT } else { LIST_TIMEOUT };
         let ask = |node: NodeId| async move {
-            if node == host.identity().node_id || !host.protocol().has_format(FORMAT_9) {
-                // Before that format this is empty, as it would be on any node.
+            if node == host.identity().node_id {
                 return answer(host, call);
             }
             host.peers().ask(node, call, timeout).await.map_err(|error| error.to_string())?

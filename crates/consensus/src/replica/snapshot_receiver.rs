@@ -140,16 +140,15 @@ impl Replica {
             || self.seams.snapshots.receive(self.group, SnapshotDigest(head.digest), head.bytes);
         let mut receiver = self.seams.offload.blocking(begin).map_err(|error| internal(&error))?;
         self.receive_chunks(&mut receiver, &mut chunks).await?;
-        let (receiver, _pins) =
-            match head.descriptor.as_ref().filter(|_| self.shared.maps.is_enabled()) {
-                Some(shard) => {
-                    let fetched = self.fetch_maps(sender, shard, receiver).await?;
-                    // That may have taken minutes.
-                    check_keys()?;
-                    fetched
-                }
-                None => (receiver, self.shared.maps.store.pins()),
-            };
+        let (receiver, _pins) = match head.descriptor.as_ref() {
+            Some(shard) => {
+                let fetched = self.fetch_maps(sender, shard, receiver).await?;
+                // That may have taken minutes.
+                check_keys()?;
+                fetched
+            }
+            None => (receiver, self.shared.maps.store.pins()),
+        };
         let own_vote = self.install_if_needed(vote, head.descriptor.as_ref(), receiver).await?;
         if own_vote == vote {
             // Otherwise another leader sends the same maps.

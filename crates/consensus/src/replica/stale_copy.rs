@@ -4,7 +4,6 @@ use anchorhold_model::{KeyRange, ReplicaRole, ShardDescriptor};
 use anchorhold_storage::StateError;
 
 use super::Replica;
-use crate::format::protocol::FORMAT_9;
 #[cfg(debug_assertions)]
 use crate::hooks::Mutant;
 use crate::state_machine::stale_copy::StaleCopy;
@@ -27,7 +26,7 @@ impl Replica {
                 .is_some_and(|shard| shard.replica(self.replica_id).is_some())
     }
 
-    /// Whether it has rows that a failover could need, and the cluster's format allows a stale copy of them.
+    /// Whether it has rows that a failover could need.
     pub(crate) fn may_leave_stale_copy(&self) -> bool {
         #[cfg(debug_assertions)]
         if self.seams.hooks.has(Mutant::StaleCopyDropped) {
@@ -39,8 +38,7 @@ impl Replica {
         // A catalog that is being rebuilt may not know of the pair.
         let is_learner =
             own.replica(self.replica_id).is_some_and(|it| it.role == ReplicaRole::Learner);
-        FORMAT_9 <= self.peers.stamp.version()
-            && (is_paired || is_learner)
+        (is_paired || is_learner)
             && self.has_begun()
             && self.loads().is_multiple_of(2)
             && self.may_follow().is_ok()

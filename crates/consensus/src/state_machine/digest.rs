@@ -191,7 +191,6 @@ pub(crate) async fn read(
     let prefix = keys::content_prefix(shared.shard_id).len();
     let mut digester = StateDigester::default();
     let mut found = RowCounts::default();
-    let has_references = shared.maps.is_enabled();
     loop {
         let (done, chunk) = oneshot::channel();
         let (worker, mark) = (Arc::clone(shared), mark.clone());
@@ -203,7 +202,7 @@ pub(crate) async fn read(
         }
         for (key, value) in &rows {
             found.note(key, value).map_err(DigestError::State)?;
-            let is_map = has_references && map_row::anchor_of(key).is_some();
+            let is_map = map_row::anchor_of(key).is_some();
             let reference = is_map.then(|| Reference::split(value)).flatten();
             let reference = reference.map(|(reference, _)| reference.encode());
             digester.add_row(

@@ -1,8 +1,8 @@
 //! The state store as replicas see it: a commit writes each large feature map to the map store, and
 //! puts a reference into its row.
 //!
-//! A map stays inline before format 7, and when its file cannot be written. So a full disk holds up
-//! apply no sooner than other rows do.
+//! A map stays inline when its file cannot be written. So a full disk holds up apply no sooner than
+//! other rows do. Old states and snapshots hold inline maps too.
 //!
 //! Not here: removing files and converting inline rows (`worker::map_collector`), fetching maps from
 //! peers (`replica::map_fetch`).
@@ -32,7 +32,6 @@ use crate::state_machine::kept_maps::KeptMaps;
 pub(crate) struct Maps {
     pub(crate) store: Arc<MapStore>,
     inner: Arc<dyn StateStore>,
-    is_enabled: Box<dyn Fn() -> bool + Send + Sync>,
     /// Commits of map rows share it, and a conversion holds it alone.
     rows: RwLock<()>,
     /// Whether a map row has changed since the last collection began.
@@ -109,7 +108,6 @@ impl Maps {
     pub(crate) fn open(
         inner: Arc<dyn StateStore>,
         snapshots: &SnapshotStore,
-        is_enabled: Box<dyn Fn() -> bool + Send + Sync>,
     ) -> Result<Self, StateError> {
         let store = snapshots.open_map_store().map_err(StateError::Io)?;
         Ok(Self {
@@ -118,7 +116,6 @@ impl Maps {
             exclusive: Mutex::default(),
             store,
             inner,
-            is_enabled,
             rows: RwLock::default(),
             has_changed: true.into(),
             damaged: Mutex::default(),
@@ -135,11 +132,6 @@ impl Maps {
     #[cfg(debug_assertions)]
     pub(crate) fn with_hooks(self, hooks: Hooks) -> Self {
         Self { hooks, ..self }
-    }
-
-    /// Whether the node's data format allows references.
-    pub(crate) fn is_enabled(&self) -> bool {
-        (self.is_enabled)()
     }
 
     /// The map of an anchor's row, in either form.
@@ -265,8 +257,7 @@ impl StateLayer for Maps {
         let maps = batch.rows.iter_mut().filter(|(key, _)| map_row::anchor_of(key).is_some());
         for value in maps.filter_map(|(_, value)| value.as_mut()) {
             pin(&mut pins, value);
-            if self.is_enabled()
-                && let Some((reference, content)) = Reference::split(value)
+            if let Some((reference, content)) = Reference::split(value)
                 && self.write(&mut pins, reference.file.hash, content).is_ok()
             {
                 *value = reference.encode();

@@ -16,7 +16,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{Peer, Peers};
-use crate::format::protocol::FORMAT_7;
 use crate::format::wire::MessageKind;
 use crate::health::liveness::Verdict;
 use crate::health::stall::{Stalled, Streams};
@@ -208,12 +207,11 @@ impl Peer {
     }
 
     /// What the streams have seen since the last call.
-    pub(crate) fn take_streams(&self, has_receipts: bool) -> Streams {
+    pub(crate) fn take_streams(&self) -> Streams {
         Streams {
             is_control_waiting: !self.control.take_heard() && self.control.is_waiting(),
             is_data_connected: self.data.is_connected(),
             is_data_heard: self.data.take_heard(),
-            has_receipts,
         }
     }
 
@@ -240,11 +238,6 @@ impl Peer {
 }
 
 impl Peers {
-    /// Whether padded probes and receipts are in use. Release 0.7.0 sends no receipt before format 7.
-    pub(crate) fn has_receipts(&self) -> bool {
-        FORMAT_7 <= self.stamp.version()
-    }
-
     /// Whether a new connection to a peer gets a response. That is no sign of life, because no work uses
     /// the connection. Returns only after the old connections have had time to get one too.
     pub(crate) async fn try_new_connection(&self, peer: &Peer) -> bool {

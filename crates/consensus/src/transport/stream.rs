@@ -16,7 +16,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::format::protocol::FORMAT_7;
 use crate::format::wire::MessageKind;
 use crate::transport::fencing::Permit;
 use crate::transport::liveness::Liveness;
@@ -252,7 +251,7 @@ async fn run(
                 backoff = BACKOFF.0;
                 if class == StreamClass::Control {
                     peers.note_refusal(&place, false);
-                } else if FORMAT_7 <= stamp {
+                } else {
                     // No response comes back on this connection unless large messages pass.
                     let messages = vec![Question::probe(true).into_message(0)];
                     drop(frames.try_send(LinkFrame { messages }));

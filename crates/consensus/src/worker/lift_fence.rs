@@ -20,7 +20,6 @@ use anchorhold_storage::{LogPosition, LogWrite};
 use futures::future::join_all;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::format::protocol::FORMAT_5;
 use crate::format::types::VoteResponse;
 use crate::host::Host;
 use crate::log::fence::Fence;
@@ -60,11 +59,10 @@ pub(crate) async fn run(host: Host) {
     }
 }
 
-/// Makes a lifted fence outlive a restart. Before format 5 the next start fences the replica again.
+/// Makes a lifted fence outlive a restart.
 async fn clear_note(host: &Host, replica: &Replica) {
     let (log, group) = (&host.parts().seams.log, replica.group());
     if replica.has_caught_up()
-        && host.protocol().has_format(FORMAT_5)
         && log.group(group).and_then(|log| log.lost).is_some_and(|lost| lost.hard_state_known)
         && let Err(error) = write(log, LogWrite::ClearLost { group }).await
     {

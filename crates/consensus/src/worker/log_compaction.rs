@@ -16,7 +16,6 @@ use tokio::sync::watch;
 
 use self::retention::{EntryAges, first_kept};
 use crate::config::ConsensusConfig;
-use crate::format::protocol::FORMAT_7;
 use crate::host::Host;
 use crate::host::merge;
 use crate::replica::Replica;
@@ -81,10 +80,8 @@ pub(crate) async fn keep(host: Host) {
             let is_first = is_newborn && disk == DiskState::Normal;
             (!is_first, Reverse(log.group_bytes(replica.group())))
         });
-        // Before that format a snapshot rewrites all maps of its shard.
-        let has_map_store = host.protocol().has_format(FORMAT_7);
-        let expired = if has_map_store { ages.expire(log) } else { BTreeMap::new() };
-        let (damaged, bounds) = (log.damaged_groups(), Bounds::now(&config, log, has_map_store));
+        let expired = ages.expire(log);
+        let (damaged, bounds) = (log.damaged_groups(), Bounds::now(&config, log));
         Round { host: &host, disk, damaged, bounds, expired }.shrink_all(replicas).await;
     }
 }
@@ -308,16 +305,14 @@ impl Bounds {
     /// Those of the configuration, unless all logs together come near the bound of the disk: then those
     /// that take more than the mean shrink. At that bound nothing is taken any more, not even what
     /// would shrink a log.
-    fn now(config: &ConsensusConfig, log: &dyn LogStore, has_map_store: bool) -> Self {
+    fn now(config: &ConsensusConfig, log: &dyn LogStore) -> Self {
         let groups = log.groups();
         let (large, full) = (config.snapshot_log_bytes, config.shard_log_bytes_max);
-        // With a store of maps, shards are large: sending one costs far more than keeping its log.
-        let (forced, kept_bytes) =
-            if has_map_store { (full / 4 * 3, large / 4) } else { (large.min(full), large / 16) };
         let own = Self {
             large,
-            forced,
-            kept_bytes,
+            // Shards are large: sending one costs far more than keeping its log.
+            forced: full / 4 * 3,
+            kept_bytes: large / 4,
             full,
             entries: entries_each(config.node_log_entries, log, &groups),
         };

@@ -99,7 +99,7 @@ pub(crate) async fn run(host: Host) {
             (*maps.exclusive.lock(), last.was_full) = (None, false);
         }
         let may_wait = last.inline.is_empty() && host.fitness_report().disk == DiskState::Normal;
-        if !maps.is_enabled() || !is_urgent && may_wait && !last.pause.is_zero() {
+        if !is_urgent && may_wait && !last.pause.is_zero() {
             continue;
         }
         let is_due = maps.has_changed.swap(false, Ordering::SeqCst)
@@ -143,9 +143,6 @@ struct Collected {
 /// Runs one collection. A snapshot that names one of the `purged` files is replaced whatever it costs.
 async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, StateError> {
     let (maps, seams) = (&host.parts().maps, &host.parts().seams);
-    if !maps.is_enabled() {
-        return Ok(Collected::default());
-    }
     let mut named = maps.collection.lock().await;
     let (files, begun) = (maps.store.begin_collection(), seams.clock.monotonic());
     let has_unopened_replica = MapRetention(host).has_unopened_replica();

@@ -12,7 +12,6 @@ use std::time::Duration;
 use anchorhold_model::Replica as Member;
 use futures::StreamExt as _;
 
-use crate::format::protocol::FORMAT_9;
 use crate::format::types::PeerNode;
 use crate::host::Host;
 use crate::host::membership::MemberCall;
@@ -33,10 +32,6 @@ pub(crate) async fn run(host: Host) {
     let (clock, mut pause) = (&host.parts().seams.clock, PAUSE_MIN);
     loop {
         tokio::time::sleep(pause + host.fitness().starvation_delay()).await;
-        // An older node may also create a replica that has voted before.
-        if !host.protocol().has_format(FORMAT_9) {
-            continue;
-        }
         let begun = clock.monotonic();
         let mut overdue = host.replicas();
         overdue.retain(|replica| is_overdue(replica));

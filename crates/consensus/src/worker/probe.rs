@@ -98,7 +98,7 @@ pub(crate) async fn keep(registry: Arc<Registry>) {
         let mut lag_max = timer_lag;
         for (node, peer) in &peers {
             let target = targets.entry(*node).or_default();
-            target.tick(&registry, *node, peer, tick);
+            target.tick(&registry, peer, tick);
             if now < target.watched_until && !peer.is_lost() {
                 lag_max = lag_max.max(target.excused_lag());
             }
@@ -162,7 +162,7 @@ impl Target {
     }
 
     /// Updates the peer's suspicion, and sends a probe if one is due.
-    fn tick(&mut self, registry: &Registry, node: NodeId, peer: &Arc<Peer>, tick: Tick) {
+    fn tick(&mut self, registry: &Registry, peer: &Arc<Peer>, tick: Tick) {
         let Tick { now, elapsed, .. } = tick;
         let config = &registry.parts().config;
         self.collect_probe(now);
@@ -177,14 +177,14 @@ impl Target {
             peer.liveness().set_round_trip(round_trip);
         }
         let peers = registry.peers();
-        let streams = peer.take_streams(peers.has_receipts());
+        let streams = peer.take_streams();
         let is_heard = peers.judge(peer, |is_heard| {
             let seen =
                 Observation { now, elapsed, is_heard, is_watched, round_trip, timer_lag, streams };
             (self.detector.observe(seen, config), self.detector.is_blocked())
         });
         peer.reconnect(self.detector.stalled());
-        self.streams.probe_data(peers, peer, now, streams.is_data_heard);
+        self.streams.probe_data(peer, now, streams.is_data_heard);
         self.streams.replace_dead(peers, peer, &mut self.detector);
         if peer.refuses() {
             return self.detector.confirm_suspicion();

@@ -12,8 +12,7 @@ use anchorhold_storage::{GroupId, LogPosition, LogStore, LogWrite, Lost, Segment
 
 use crate::members::change;
 use crate::support::{
-    DurableDisk, HOME, NEWEST_FORMAT, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor,
-    eventually, test_config,
+    DurableDisk, HOME, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor, eventually, test_config,
 };
 
 /// Where a node's log lies on its disk.
@@ -331,11 +330,10 @@ async fn replicas_that_lost_entries_vote_again_in_the_idle_catalog_and_in_a_quie
 
 /// Two nodes: both vote in the shard, and in the catalog the second is a learner beside one voter. The
 /// second comes back from a crash with an unreadable frame, and catches up.
-async fn two_nodes_after_a_lost_frame(is_finalized: bool) -> (TestCluster, ShardId, usize) {
+async fn two_nodes_after_a_lost_frame() -> (TestCluster, ShardId, usize) {
     let config = ConsensusConfig { quiesce_after_ms: 300, ..test_config() };
-    let format = if is_finalized { NEWEST_FORMAT } else { 2 };
     let mut cluster =
-        TestCluster::start_at(format, &[HOME; 2], config, || Some(DurableDisk::new())).await;
+        TestCluster::start_in_on(&[HOME; 2], config, || Some(DurableDisk::new())).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     for item in 0..10 {
         cluster.write(shard, item).await;
@@ -363,14 +361,12 @@ async fn two_nodes_after_a_lost_frame(is_finalized: bool) -> (TestCluster, Shard
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_of_two_voters_and_a_learner_beside_one_voter_get_rid_of_their_fences() {
-    for is_finalized in [true, false] {
-        let (mut cluster, shard, _) = two_nodes_after_a_lost_frame(is_finalized).await;
-        // No leader is elected without the vote of the replica that was fenced.
-        crash(&mut cluster, 0).await;
-        cluster.restart(0).await;
-        let id = cluster.write(shard, 10).await;
-        check_everywhere(&cluster, shard, &[anchor(0).id, anchor(9).id, id]).await;
-    }
+    let (mut cluster, shard, _) = two_nodes_after_a_lost_frame().await;
+    // No leader is elected without the vote of the replica that was fenced.
+    crash(&mut cluster, 0).await;
+    cluster.restart(0).await;
+    let id = cluster.write(shard, 10).await;
+    check_everywhere(&cluster, shard, &[anchor(0).id, anchor(9).id, id]).await;
 }
 
 /// A shard with two voters and ten anchors, whose second voter leads and stops. Each of the `damaged`
@@ -421,21 +417,16 @@ async fn two_voters_that_have_both_lost_entries_elect_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lifted_fence_outlives_a_restart_only_in_a_finalized_cluster() {
-    for is_finalized in [true, false] {
-        let (mut cluster, shard, node) = two_nodes_after_a_lost_frame(is_finalized).await;
-        let fs = disk(&mut cluster, node).fs.clone();
-        let is_noted = || {
-            let log = open_log(&fs.after_kill());
-            log.group(group_of(&log, shard)).unwrap().lost.is_some()
-        };
-        eventually("the log is as the format allows", || {
-            (is_noted() != is_finalized).then_some(())
-        })
-        .await;
-        cluster.nodes[node].crash(false).await;
-        assert_ne!(is_noted(), is_finalized);
-    }
+async fn a_lifted_fence_outlives_a_restart() {
+    let (mut cluster, shard, node) = two_nodes_after_a_lost_frame().await;
+    let fs = disk(&mut cluster, node).fs.clone();
+    let is_noted = || {
+        let log = open_log(&fs.after_kill());
+        log.group(group_of(&log, shard)).unwrap().lost.is_some()
+    };
+    eventually("the log notes no loss", || (!is_noted()).then_some(())).await;
+    cluster.nodes[node].crash(false).await;
+    assert!(!is_noted());
 }
 
 /// Has a group elect leaders until one leads in a later term.

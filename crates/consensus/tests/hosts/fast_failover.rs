@@ -134,7 +134,7 @@ async fn a_forwarded_call_ends_when_its_node_is_silent() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: waits out the failure detector"]
-async fn a_node_with_a_slow_link_gives_up_its_leaders_even_with_an_old_data_format() {
+async fn a_node_with_a_slow_link_gives_up_its_leaders_before_finalization() {
     // Heartbeats do not time out on the slow link, so only its health can cost the node its lead.
     let config = ConsensusConfig { heartbeat_ms: 1_000, ..no_elections() };
     let cluster = TestCluster::start_unfinalized(3, config).await;

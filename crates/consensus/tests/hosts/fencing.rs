@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anchorhold_consensus::{
-    CallError, FailoverError, Host, MemberChange, ProposeError, ReadLevel, join,
+    CallError, FailoverError, Host, MemberChange, ProposeError, ReadLevel, join_with_failovers,
 };
 use anchorhold_model::catalog::{CatalogCommand, Failover, NodeState};
 use anchorhold_model::{Command, NodeId, OperationId, ReplicaId, RequestId, Timestamp, Write};
@@ -210,7 +210,7 @@ async fn a_node_joins_the_lost_region_in_the_new_epoch() {
     let (node, seams) = cluster.newcomer("north");
     for (at, reason) in [(0, "is not finished"), (1, "is fenced")] {
         let at = [cluster.nodes[at].address.clone()];
-        let refused = join(&at, 99, &node, &seams).await.unwrap_err();
+        let refused = join_with_failovers(&at, 99, &node, &seams).await.unwrap_err();
         assert!(refused.to_string().contains(reason), "{refused}");
     }
     let fail_over = CatalogCommand::FailOver { failover: record.clone() };
@@ -249,8 +249,8 @@ async fn a_node_with_a_lagging_catalog_admits_a_node_after_a_finished_failover()
         tokio::time::sleep(Duration::from_millis(500)).await;
         cluster.wires.heal();
     };
-    let (joined, ()) = tokio::join!(join(&lagging, 99, &node, &seams), heal);
-    assert_eq!(joined.unwrap().0.cluster_epoch, 2);
+    let (joined, ()) = tokio::join!(join_with_failovers(&lagging, 99, &node, &seams), heal);
+    assert_eq!(joined.unwrap().identity.cluster_epoch, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -138,21 +138,21 @@ async fn add_learner(cluster: &TestCluster, shard: ShardId, number: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn maps_are_converted_after_finalize_and_both_forms_have_one_digest() {
-    let cluster = TestCluster::start_at(6, &[HOME; 3], config(), || None).await;
+async fn inline_maps_are_converted_and_both_forms_have_one_digest() {
+    let cluster = TestCluster::start_with(3, config()).await;
+    cluster.keep_maps_inline();
     let shard = fill(&cluster).await;
     for node in &cluster.nodes {
-        assert!(node.disk.files().list(Path::new(MAP_DIR)).is_err());
+        assert_eq!(file_count(node), 0);
         assert!(!has_small_snapshot(node, shard));
     }
     let late = &cluster.nodes[2];
-    late.disk.files().set_space(Some(0));
-    cluster.finalize().await;
+    cluster.nodes[..2].iter().for_each(|node| node.disk.files().set_full_dir(None));
     wait_for_conversion(&cluster.nodes[0], shard).await;
     settle(&cluster, whole_of(&cluster, shard)).await;
     assert_eq!(file_count(late), 0);
 
-    late.disk.files().set_space(None);
+    late.disk.files().set_full_dir(None);
     for node in &cluster.nodes {
         wait_for_conversion(node, shard).await;
         assert_eq!(file_count(node), usize::from(MAPS));

@@ -20,8 +20,7 @@ use anchorhold_storage::fs::{Fault, FileSystem as _, MemoryFs};
 use futures::FutureExt as _;
 
 use crate::support::{
-    DurableDisk, HOME, NEWEST_FORMAT, PATIENCE, SNAPSHOT_DIR, TestCluster, anchor, eventually,
-    test_config,
+    DurableDisk, HOME, PATIENCE, SNAPSHOT_DIR, TestCluster, anchor, eventually, test_config,
 };
 
 const SEED: u64 = 0x00c0_ffee_0ff5;
@@ -119,14 +118,10 @@ struct Rounds {
 
 impl Rounds {
     async fn start(mistake: Mistake, seed: u64) -> Self {
-        Self::start_at(NEWEST_FORMAT, mistake, seed).await
-    }
-
-    async fn start_at(format: u32, mistake: Mistake, seed: u64) -> Self {
         println!("seed {seed:#x}");
         let answers_early = mistake == Mistake::AnswersEarly;
         let disk = || Some(DurableDisk { answers_early, ..DurableDisk::new() });
-        let cluster = TestCluster::start_at(format, &[HOME; 3], busy(), disk).await;
+        let cluster = TestCluster::start_in_on(&[HOME; 3], busy(), disk).await;
         let shard = cluster.create_account("power", Vec::new()).await[0];
         let mut founding_files = Vec::new();
         for node in &cluster.nodes {
@@ -483,8 +478,9 @@ async fn power_cuts_at_any_call_of_any_nodes_lose_nothing_and_every_start_succee
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: cuts the power in many rounds"]
 async fn a_state_whose_value_files_are_zeroed_is_rebuilt() {
-    // Up to format 6, a large map is a long value of the state.
-    let mut rounds = Rounds::start_at(6, Mistake::None, SEED).await;
+    let mut rounds = Rounds::start(Mistake::None, SEED).await;
+    // Then a large map is a long value of the state.
+    rounds.cluster.keep_maps_inline();
     rounds.store_largest_map().await;
     rounds.acknowledged.push(Vec::new());
     assert_eq!(rounds.check(0).await, Ok(()));

@@ -15,9 +15,9 @@ use crate::support::{TestCluster, eventually, test_config};
 /// The call that asks for a node's health.
 const HEALTH_CALL: u32 = 3;
 const TOO_OLD: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 8 });
-const PREVIOUS_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 9 });
-const NOT_FINALIZED: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 10 });
-const NEXT_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 2, max: 11 });
+const PREVIOUS_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 9, max: 9 });
+const NOT_FINALIZED: Option<ProtocolRange> = Some(ProtocolRange { min: 9, max: 10 });
+const NEXT_RELEASE: Option<ProtocolRange> = Some(ProtocolRange { min: 9, max: 11 });
 const FAR_AHEAD: Option<ProtocolRange> = Some(ProtocolRange { min: 90, max: 99 });
 
 async fn connect(cluster: &TestCluster) -> PeerClient<Channel> {
@@ -67,9 +67,9 @@ async fn a_handshake_needs_a_protocol_version_in_common() {
     call(&cluster, PREVIOUS_RELEASE).await.unwrap();
     assert!(!host.protocol().is_finalized());
     let refused = call(&cluster, FAR_AHEAD).await.unwrap_err();
-    assert!(refused.message().contains("one speaks 2-10, the other 90-99"), "{refused}");
+    assert!(refused.message().contains("one speaks 9-10, the other 90-99"), "{refused}");
     let refused = call(&cluster, TOO_OLD).await.unwrap_err();
-    assert!(refused.message().contains("upgrade all nodes to 0.8.0 first"), "{refused}");
+    assert!(refused.message().contains("a release older than 0.8.0"), "{refused}");
     let refused = call(&cluster, None).await.unwrap_err();
     assert!(refused.message().contains("stop all nodes, replace the binary"), "{refused}");
 }
@@ -79,7 +79,7 @@ async fn only_a_node_with_a_protocol_version_in_common_is_registered() {
     let cluster = TestCluster::start_unfinalized(1, test_config()).await;
     let host = cluster.nodes[0].host();
     let refused = join(&cluster, TOO_OLD).await.unwrap_err();
-    assert!(refused.message().contains("upgrade all nodes to 0.8.0 first"), "{refused}");
+    assert!(refused.message().contains("a release older than 0.8.0"), "{refused}");
     let refused = join(&cluster, None).await.unwrap_err();
     assert!(refused.message().contains("stop all nodes, replace the binary"), "{refused}");
     let refused = join(&cluster, FAR_AHEAD).await.unwrap_err();
@@ -106,7 +106,7 @@ async fn finalizing_waits_for_every_node_and_then_shuts_the_previous_release_out
     cluster.nodes[2].crash(false).await;
     let refused = cluster.nodes[0].host().protocol().finalize().await.unwrap_err();
     assert_eq!(refused, FinalizeError::Blocked { old: Vec::new(), silent: ids(&cluster, &[2]) });
-    assert_eq!(stamps(&cluster), [2, 2, 2]);
+    assert_eq!(stamps(&cluster), [9, 9, 9]);
 
     cluster.restart(2).await;
     cluster.write(shard, 0).await;
@@ -117,7 +117,7 @@ async fn finalizing_waits_for_every_node_and_then_shuts_the_previous_release_out
     cluster.write(shard, 1).await;
 
     let refused = call(&cluster, PREVIOUS_RELEASE).await.unwrap_err();
-    assert!(refused.message().contains("one speaks 10-10, the other 2-9"), "{refused}");
+    assert!(refused.message().contains("one speaks 10-10, the other 9-9"), "{refused}");
     join(&cluster, PREVIOUS_RELEASE).await.unwrap_err();
     // The response may be in the new format, so it tells a caller that is not finalized yet.
     let hello = PeerHello::decode(call(&cluster, NOT_FINALIZED).await.unwrap().hello).unwrap();

@@ -5,15 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::{
-    ConsensusConfig, FORMAT_5, MemberChange, ReadError, ReadLevel, Replica,
-};
+use anchorhold_consensus::{ConsensusConfig, MemberChange, ReadError, ReadLevel, Replica};
 use anchorhold_model::{ReplicaId, ShardId};
 use anchorhold_storage::{GroupId, LogPosition, LogStore as _, LogWrite, Lost};
 
 use crate::followers::send_request;
 use crate::members::{change, no_elections};
-use crate::support::{HOME, NEWEST_FORMAT, PATIENCE, TestCluster, eventually};
+use crate::support::{HOME, PATIENCE, TestCluster, eventually};
 
 /// Kinds of link messages.
 const APPEND: u32 = 2;
@@ -28,9 +26,9 @@ struct Setup {
 }
 
 impl Setup {
-    async fn start(nodes: usize, format: u32) -> Self {
+    async fn start(nodes: usize) -> Self {
         let config = ConsensusConfig { slow_link_ms: 0, ..no_elections() };
-        let cluster = TestCluster::start_at(format, &vec![HOME; nodes], config, || None).await;
+        let cluster = TestCluster::start_in_on(&vec![HOME; nodes], config, || None).await;
         let shard = cluster.create_account("a", Vec::new()).await[0];
         let node = cluster.nodes[0].identity.node_id;
         change(&cluster, shard, &MemberChange::TransferLeader { node }).await;
@@ -83,8 +81,8 @@ impl Setup {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_takes_one_request_even_with_an_old_data_format() {
-    let setup = Setup::start(3, FORMAT_5).await;
+async fn a_read_takes_one_request() {
+    let setup = Setup::start(3).await;
     setup.write_and_read(1).await;
     for leader in [1, 0] {
         let node = setup.cluster.nodes[leader].identity.node_id;
@@ -104,7 +102,7 @@ async fn a_read_takes_one_request_even_with_an_old_data_format() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_need_a_majority_of_the_voters_while_three_become_five() {
-    let setup = Setup::start(5, NEWEST_FORMAT).await;
+    let setup = Setup::start(5).await;
     let Setup { cluster, shard } = &setup;
     let added = [3, 4].map(|node| cluster.nodes[node].identity.node_id);
     for (node, id) in added.into_iter().zip([16, 32]) {
@@ -141,7 +139,7 @@ async fn reads_need_a_majority_of_the_voters_while_three_become_five() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_with_an_outdated_membership_gets_no_read_index() {
-    let setup = Setup::start(4, NEWEST_FORMAT).await;
+    let setup = Setup::start(4).await;
     let (Setup { cluster, shard }, leader) = (&setup, setup.replica(0).await);
     // Claims each entry of the log as the reader's membership, and returns those that get an index.
     let accepted = || async {
@@ -167,7 +165,7 @@ async fn a_reader_with_an_outdated_membership_gets_no_read_index() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fenced_voter_confirms_no_term_and_is_asked_last() {
-    let mut setup = Setup::start(4, NEWEST_FORMAT).await;
+    let mut setup = Setup::start(4).await;
     let (node, replica_id) = (setup.cluster.nodes[3].identity.node_id, ReplicaId(1 << 48 | 16));
     change(&setup.cluster, setup.shard, &MemberChange::AddLearner { node, replica_id }).await;
     setup.write_and_read(1).await;
@@ -201,7 +199,7 @@ async fn a_fenced_voter_confirms_no_term_and_is_asked_last() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_reads_at_one_leader_share_rounds() {
-    let setup = Setup::start(3, NEWEST_FORMAT).await;
+    let setup = Setup::start(3).await;
     setup.expect_cost(0, 1).await;
     let requests = || -> u64 {
         let nodes = setup.cluster.nodes.iter();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 #[cfg(debug_assertions)]
 use anchorhold_consensus::hooks::Mutant;
-use anchorhold_consensus::{MemberChange, TakeoverError, join};
+use anchorhold_consensus::{MemberChange, TakeoverError, join_with_failovers};
 use anchorhold_model::catalog::{CatalogCommand, CatalogOutcome, Failover, RegionChange};
 use anchorhold_model::{
     AnchorId, Command, Entry, KeyRange, MergeStep, NodeId, OperationId, ReplicaId, RequestId,
@@ -75,11 +75,10 @@ async fn a_survivor_without_its_state_recovers_and_fences_a_node_that_it_never_s
     let at = [cluster.nodes[0].address.clone()];
     eventually("the others count as silent", || host.is_silent(node(&cluster, 1)).then_some(()))
         .await;
-    let refused = join(&at, 99, &newcomer, &seams).await.unwrap_err().to_string();
+    let refused = join_with_failovers(&at, 99, &newcomer, &seams).await.unwrap_err().to_string();
     assert!(refused.contains("quorum lost") && refused.contains("cluster recover"), "{refused}");
 
     recover(&cluster, 0, &[1, 2], &[]).await.unwrap();
-    assert!(host.protocol().has_format(anchorhold_consensus::FORMAT_3));
     assert!(!host.protocol().is_finalized() && kept.iter().all(|id| is_served(&cluster, *id)));
     write(&cluster, 50).await;
     cluster.restart(unseen).await;

@@ -406,13 +406,14 @@ impl TestCluster {
         cluster
     }
 
-    /// Nodes with the oldest format, as upgrades leave them until they are finalized.
+    /// Nodes with the previous release's format, as upgrades leave them until they are finalized.
     pub(crate) async fn start_unfinalized(count: usize, config: ConsensusConfig) -> Self {
-        Self::start_at(2, &vec![HOME; count], config, || None).await
+        Self::start_at(anchorhold_consensus::PREVIOUS_FORMAT, &vec![HOME; count], config, || None)
+            .await
     }
 
     /// As [`Self::start_in_on`], with this format stamp.
-    pub(crate) async fn start_at(
+    async fn start_at(
         format: u32,
         regions: &[&str],
         config: ConsensusConfig,
@@ -506,6 +507,13 @@ impl TestCluster {
             }
         };
         tokio::time::timeout(PATIENCE, finalize).await.unwrap();
+    }
+
+    /// Lets no node write a feature map's file, so that new maps stay in their rows.
+    pub(crate) fn keep_maps_inline(&self) {
+        for node in &self.nodes {
+            node.disk.files().set_full_dir(Some(std::path::Path::new("/maps")));
+        }
     }
 
     /// Where all nodes are.

@@ -8,7 +8,7 @@ use anchorhold_model::{
     Write,
 };
 
-use crate::support::{HOME, NEWEST_FORMAT, PATIENCE, TestCluster, anchor, test_config};
+use crate::support::{PATIENCE, TestCluster, anchor, test_config};
 
 async fn run(replica: &Replica, request: u128, write: Write) {
     let operation = OperationId { request_id: RequestId(1 << 64 | request), item: 0 };
@@ -25,8 +25,8 @@ fn set_map(id: AnchorId, map: FeatureMap) -> Write {
     Write::SetFeatureMap { id, map: Some(map), if_version: None }
 }
 
-async fn shard_of_40_anchors(format: u32) -> (TestCluster, Arc<Replica>, Vec<AnchorId>) {
-    let cluster = TestCluster::start_at(format, &[HOME], test_config(), || None).await;
+async fn shard_of_40_anchors() -> (TestCluster, Arc<Replica>, Vec<AnchorId>) {
+    let cluster = TestCluster::start_with(1, test_config()).await;
     let shard = cluster.create_account("a", Vec::new()).await[0];
     let mut ids = Vec::new();
     for item in 0..40 {
@@ -39,7 +39,7 @@ async fn shard_of_40_anchors(format: u32) -> (TestCluster, Arc<Replica>, Vec<Anc
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_view_shows_its_moment_whatever_is_written_and_ends_at_a_split() {
-    let (cluster, replica, ids) = shard_of_40_anchors(NEWEST_FORMAT).await;
+    let (cluster, replica, ids) = shard_of_40_anchors().await;
     run(&replica, 0, set_map(ids[20], map(1, 9))).await;
     run(&replica, 1, set_map(ids[39], map(2, 9))).await;
     let stored = |id: &AnchorId| Anchor::clone(&replica.anchor(*id).unwrap().unwrap());
@@ -73,8 +73,9 @@ async fn a_view_shows_its_moment_whatever_is_written_and_ends_at_a_split() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_view_ends_instead_of_keeping_more_and_more() {
-    // Up to format 6, a view keeps the maps themselves.
-    let (_cluster, replica, ids) = shard_of_40_anchors(6).await;
+    let (cluster, replica, ids) = shard_of_40_anchors().await;
+    // Then a view keeps the maps themselves.
+    cluster.keep_maps_inline();
     let large = map(1, 1 << 20);
     for (request, id) in (0..33).zip(&ids) {
         run(&replica, request, set_map(*id, large.clone())).await;

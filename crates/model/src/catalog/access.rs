@@ -71,17 +71,17 @@ pub struct Issuer {
     pub role_claim: Option<String>,
     /// The role of a token that names none; `None` to refuse it.
     pub default_role: Option<AccessRole>,
-    /// Whether its tokens change only the anchors whose creator is their subject. Needs format 3.
+    /// Whether its tokens change only the anchors whose creator is their subject.
     pub own: bool,
-    /// The role that each value of the role claim gives; empty for the roles' own names. Needs format 3.
+    /// The role that each value of the role claim gives; empty for the roles' own names.
     pub role_map: BTreeMap<String, AccessRole>,
-    /// The claim that names a token's groups. Needs format 4.
+    /// The claim that names a token's groups.
     pub groups_claim: Option<String>,
-    /// Whether its tokens reach only the anchors whose ids they know. Needs format 5.
+    /// Whether its tokens reach only the anchors whose ids they know.
     pub known_ids: bool,
     /// With `known_ids`: whether they may download feature maps.
     pub maps: bool,
-    /// Whether tokens that are bound to a key (`cnf`) are rejected. Needs format 7.
+    /// Whether tokens that are bound to a key (`cnf`) are rejected.
     pub reject_bound_tokens: bool,
 }
 
@@ -244,14 +244,14 @@ pub enum AccessChange {
         /// Its audience.
         audience: String,
     },
-    /// Refuse a subject's tokens, in place of an earlier block. Needs format 4.
+    /// Refuse a subject's tokens, in place of an earlier block.
     Block {
         /// Whose.
         subject: super::SubjectHash,
         /// For how long; 0 lifts the block.
         duration_ms: u64,
     },
-    /// Take the blocks and erasures that outrank the account's own. Needs format 5.
+    /// Take the blocks and erasures that outrank the account's own.
     MergeSubjects {
         /// When each block ends.
         blocks: Vec<(super::SubjectHash, crate::Timestamp)>,

@@ -51,11 +51,11 @@ pub enum CatalogChange {
     AccountDeleted(DeletedAccount),
     /// An account's quota.
     Quota(QuotaRecord),
-    /// When the block of an account's subject ends; `None` removes it. Needs format 4.
+    /// When the block of an account's subject ends; `None` removes it.
     Block(AccountNumber, super::SubjectHash, Option<Timestamp>),
-    /// The erasure of an account's subject; `None` removes it. Needs format 5.
+    /// The erasure of an account's subject; `None` removes it.
     Erasure(AccountNumber, super::SubjectHash, Option<super::Erasure>),
-    /// Whether the scheduler may merge a shard into its left neighbour by default. Needs format 7.
+    /// Whether the scheduler may merge a shard into its left neighbour by default.
     Mergeable(ShardId, bool),
 }
 

@@ -220,7 +220,7 @@ pub enum CatalogCommand {
         /// As in their state.
         backup: Timestamp,
     },
-    /// Change an account's quota. Needs format 3.
+    /// Change an account's quota.
     SetQuota {
         /// Names the request; `None` for a change that may be applied any number of times.
         request_id: Option<RequestId>,
@@ -230,7 +230,7 @@ pub enum CatalogCommand {
         limits: Option<super::Quota>,
     },
     /// As `CreateAccount`, with the number of a deleted account: its revisions begin above all that
-    /// were used, so old etags and resume tokens match nothing. Needs format 3.
+    /// were used, so old etags and resume tokens match nothing.
     RecreateAccount {
         /// Names the request.
         request_id: RequestId,
@@ -248,13 +248,13 @@ pub enum CatalogCommand {
         placements: Vec<Vec<NodeId>>,
     },
     /// Marks a node that a recovery has removed as decommissioned: the cluster does not wait for a
-    /// replacement any more. Changes nothing for a node that is not removed. Needs format 4.
+    /// replacement any more. Changes nothing for a node that is not removed.
     ForgetNode {
         /// The node.
         node_id: NodeId,
     },
     /// Notes that the scheduler has split a shard off, and so may merge it into its left neighbour
-    /// again. Needs format 7.
+    /// again.
     AllowMerge {
         /// The child of the split.
         shard_id: ShardId,

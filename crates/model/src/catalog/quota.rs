@@ -15,9 +15,9 @@ pub struct Quota {
     pub bytes: Option<u64>,
     /// Calls a second on each node.
     pub calls_per_second: Option<u32>,
-    /// Anchors of each creator whose token changes only its own. Needs format 4.
+    /// Anchors of each creator whose token changes only its own.
     pub creator_anchors: Option<u64>,
-    /// Bytes of each such creator. Needs format 4.
+    /// Bytes of each such creator.
     pub creator_bytes: Option<u64>,
 }
 

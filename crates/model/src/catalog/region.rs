@@ -47,7 +47,7 @@ pub enum RegionChange {
         /// The region that serves them.
         to: String,
     },
-    /// Take the policy away; of a pair, that of both regions. Needs format 3.
+    /// Take the policy away; of a pair, that of both regions.
     Unset,
 }
 

@@ -27,13 +27,13 @@ pub struct FilterSpec {
     pub tags_all: Vec<String>,
     /// Tags of which one must be there, unless empty.
     pub tags_any: Vec<String>,
-    /// The creator that it must have. Needs format 4.
+    /// The creator that it must have.
     pub creator: Option<String>,
-    /// An anchor that it must have a link to. Needs format 4.
+    /// An anchor that it must have a link to.
     pub linked_to: Option<AnchorId>,
     /// The format that its feature map must have.
     pub feature_map_format: Option<String>,
-    /// What must be true of it. Needs format 8.
+    /// What must be true of it.
     pub expression: Option<Expression>,
     /// Where it must lie. Set by the server from the caller's token.
     pub scope: Option<Scope>,
@@ -131,7 +131,7 @@ enum Tail {
         creator: Option<String>,
         linked_to: Option<AnchorId>,
     },
-    /// The fields of `Viewed`, and the text of an expression. Needs format 8.
+    /// The fields of `Viewed`, and the text of an expression.
     WithExpression(Option<Scope>, Option<Arc<Viewer>>, Option<String>, Option<AnchorId>, String),
 }
 

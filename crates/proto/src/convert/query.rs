@@ -260,7 +260,7 @@ pub fn count_from_wire(
 ) -> Result<(ListSpec, Grouping), FieldError> {
     let (token, read) = (std::mem::take(&mut request.page_token), request.read.take());
     let grouping = Grouping::from_wire(&request.group_by, request.tile_zoom)?;
-    // Release 0.7.0 reads a quoted key as another key, and so must not share its page tokens.
+    // All spellings of a key share their page tokens.
     if let Grouping::Property(key) = &grouping {
         request.group_by = format!("properties.{key}");
     }

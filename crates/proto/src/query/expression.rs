@@ -7,11 +7,11 @@ use std::sync::Arc;
 use anchorhold_model::{Alias, Anchor, Timestamp};
 
 use super::decimal::Decimal;
-use super::parser::{self, ExpressionError, Parsed};
+use super::parser::{self, ExpressionError};
 
 /// A checked expression.
 #[derive(Clone, Debug)]
-pub struct Expression(Arc<(String, Parsed)>);
+pub struct Expression(Arc<(String, Condition)>);
 
 /// A node of an expression's tree.
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl Expression {
     /// # Errors
     /// What is wrong, and where.
     pub fn parse(text: &str) -> Result<Self, ExpressionError> {
-        parser::parse(text).map(|parsed| Self(Arc::new((text.to_owned(), parsed))))
+        parser::parse(text).map(|condition| Self(Arc::new((text.to_owned(), condition))))
     }
 
     /// The text that it was parsed from.
@@ -91,14 +91,9 @@ impl Expression {
         self.condition().holds(anchor, &mut Vec::new())
     }
 
-    /// Whether it has a spelling that release 0.7.0 refuses.
-    pub fn needs_format_9(&self) -> bool {
-        self.0.1.needs_format_9
-    }
-
     /// The root of its tree.
     pub fn condition(&self) -> &Condition {
-        &self.0.1.condition
+        &self.0.1
     }
 }
 

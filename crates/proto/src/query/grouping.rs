@@ -39,7 +39,7 @@ impl Grouping {
         }
     }
 
-    /// The key of a `group_by` that has it in quotes. Release 0.7.0 takes the quotes as a part of the key.
+    /// The key of a `group_by` that has it in quotes.
     pub fn quoted_key(group_by: &str) -> Option<String> {
         unquote(group_by.strip_prefix("properties.")?).filter(|key| !key.is_empty())
     }

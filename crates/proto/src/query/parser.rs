@@ -6,8 +6,8 @@
 //!            | field "IN" "(" value { "," value } ")"
 //! ```
 //!
-//! Invariants: an error has a position, and repeats nothing of the text. A text that release 0.7.0 accepts
-//! keeps its meaning, and every other one sets [`Parsed::needs_format_9`].
+//! Invariants: an error has a position, and repeats nothing of the text. Peers get the text, so one that
+//! the previous release accepts keeps its meaning, and a new spelling waits for a new format.
 
 use std::str::CharIndices;
 
@@ -25,13 +25,6 @@ pub struct ExpressionError {
     /// In characters, from 1.
     position: usize,
     problem: String,
-}
-
-#[derive(Debug)]
-pub(super) struct Parsed {
-    pub(super) condition: Condition,
-    /// Whether it has a spelling that release 0.7.0 refuses.
-    pub(super) needs_format_9: bool,
 }
 
 /// Each stands before those that it begins with.
@@ -55,10 +48,9 @@ struct Parser<'a> {
     /// The byte at which the next token begins.
     at: usize,
     comparisons: usize,
-    needs_format_9: bool,
 }
 
-pub(super) fn parse(text: &str) -> Result<Parsed, ExpressionError> {
+pub(super) fn parse(text: &str) -> Result<Condition, ExpressionError> {
     let mut parser = Parser::new(text);
     if EXPRESSION_BYTES_MAX < text.len() {
         let problem = format!("longer than {EXPRESSION_BYTES_MAX} bytes");
@@ -69,7 +61,7 @@ pub(super) fn parse(text: &str) -> Result<Parsed, ExpressionError> {
     if !parser.rest().is_empty() {
         return Err(parser.error(parser.at, "expected AND, OR or the end"));
     }
-    Ok(Parsed { condition, needs_format_9: parser.needs_format_9 })
+    Ok(condition)
 }
 
 /// What a text means that is one string in quotes, and nothing else.
@@ -81,7 +73,7 @@ pub(super) fn unquote(text: &str) -> Option<String> {
 
 impl<'a> Parser<'a> {
     fn new(text: &'a str) -> Self {
-        Self { text, at: 0, comparisons: 0, needs_format_9: false }
+        Self { text, at: 0, comparisons: 0 }
     }
 
     fn expression(&mut self, level: usize) -> Result<Condition, ExpressionError> {
@@ -131,8 +123,7 @@ impl<'a> Parser<'a> {
             error
         };
         let start = self.at;
-        if let Some((sign, by)) = COMPARATORS.into_iter().find(|(sign, _)| self.take(sign)) {
-            self.needs_format_9 |= matches!(sign, "==" | "<>");
+        if let Some((_, by)) = COMPARATORS.into_iter().find(|(sign, _)| self.take(sign)) {
             return self.value(field, by);
         }
         if self.take(":") {
@@ -171,8 +162,6 @@ impl<'a> Parser<'a> {
             }
             _ => word.strip_prefix("properties.").map(str::to_owned).map(property),
         };
-        self.needs_format_9 |= matches!(word, "createTime" | "updateTime" | "expireTime")
-            || !word.chars().all(is_plain_word_character);
         field.ok_or_else(|| self.error(start, EXPECTED_FIELD))
     }
 
@@ -184,10 +173,7 @@ impl<'a> Parser<'a> {
         }
         match (field, self.string()?) {
             (Field::Tags, Some(tag)) => Ok(Condition::HasTag(tag)),
-            (Field::Text(field), Some(text)) => {
-                self.needs_format_9 = true;
-                Ok(Condition::Contains(field, fold_case(&text)))
-            }
+            (Field::Text(field), Some(text)) => Ok(Condition::Contains(field, fold_case(&text))),
             (Field::Tags | Field::Text(_), None) => {
                 Err(self.error(start, "expected * or text in quotes after a colon"))
             }
@@ -199,7 +185,6 @@ impl<'a> Parser<'a> {
 
     /// Takes the values of a list, and its closing parenthesis.
     fn list(&mut self, field: TextField) -> Result<Condition, ExpressionError> {
-        self.needs_format_9 = true;
         let (mut texts, mut numbers) = (Vec::new(), Vec::new());
         for _ in 0..EXPRESSION_LIST_VALUES_MAX {
             match self.string()? {
@@ -262,7 +247,6 @@ impl<'a> Parser<'a> {
                 Some((_, 't')) => '\t',
                 Some((_, escaped @ ('\\' | '"' | '\''))) => escaped,
                 Some((_, escaped @ ('/' | 'b' | 'f' | 'u'))) => {
-                    self.needs_format_9 = true;
                     let problem = "\\u needs four hex digits, and a surrogate needs its pair";
                     json_escape(escaped, &mut rest)
                         .ok_or_else(|| self.error(self.at + offset, problem))?
@@ -288,9 +272,7 @@ impl<'a> Parser<'a> {
     /// Takes a keyword in any case.
     fn take_keyword(&mut self, keyword: &str) -> bool {
         let word = self.word();
-        let follows = word.eq_ignore_ascii_case(keyword);
-        self.needs_format_9 |= follows && word != keyword;
-        follows && self.take(word)
+        word.eq_ignore_ascii_case(keyword) && self.take(word)
     }
 
     fn take(&mut self, token: &str) -> bool {

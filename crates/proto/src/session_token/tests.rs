@@ -156,16 +156,6 @@ fn a_session_goes_on_after_its_account_is_laid_out_anew() {
 }
 
 #[test]
-fn a_token_of_a_release_that_knew_no_time_is_read() {
-    let mut bytes = BytesMut::new();
-    bytes.put_slice(&[FORMAT_WITHOUT_TIME, 4, ENDLESS, 0, 3, 7]);
-    let checksum = text::fnv1a(&bytes);
-    bytes.put_u64(checksum);
-    let token = SessionToken::decode(&bytes).unwrap();
-    assert_eq!(token, token_of(&[(range(0, u128::MAX), version(3, 7))]));
-}
-
-#[test]
 fn a_re_founded_shard_is_told_from_one_that_lags() {
     let token = token_of(&[(range(0, 100), version(1, 7))]);
     assert_eq!(token.demand(&range(0, 100), 0), Demand::LaterIncarnation);

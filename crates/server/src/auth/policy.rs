@@ -3,7 +3,7 @@
 
 use anchorhold_model::catalog::AccessRole::{self, Contributor, Owner, Reader};
 
-use self::Fenced::{Answers, Exports, Salvages};
+use self::Fenced::{Answers, Salvages};
 use self::Permission::{Admin, AnyCredential, ApiKey, OwnerKey, OwnerOrAdminKey, Role};
 use super::AdminRole;
 
@@ -42,8 +42,6 @@ pub(crate) enum Fenced {
     Refuses,
     /// To a request that asks for salvage.
     Salvages,
-    /// Also to the `export` of release 0.2.0, which cannot ask.
-    Exports,
     /// To everybody: the response is about this node alone.
     Answers,
 }
@@ -145,10 +143,10 @@ rules! {
         DeleteAnchor => anchors(Owner, 1),
         BatchDeleteAnchors => anchors(Owner, LARGE),
         SetFeatureMap => anchors(Contributor, LARGE),
-        GetFeatureMap => Rule { downloads_map: true, fenced: Exports, ..anchors(Reader, LARGE) },
+        GetFeatureMap => Rule { downloads_map: true, fenced: Salvages, ..anchors(Reader, LARGE) },
         DeleteFeatureMap => anchors(Owner, 1),
         // Its filter decides whether it discovers anchors.
-        ListAnchors => anchors(Reader, LARGE).when_fenced(Exports),
+        ListAnchors => anchors(Reader, LARGE).when_fenced(Salvages),
         CountAnchors => discovery(LARGE).when_fenced(Salvages),
     }
     "v1.LocateService" {
@@ -163,7 +161,7 @@ rules! {
         Multiplex => Rule { shape: Shape::Multiplexed, fenced: Salvages, ..plain(Role(Reader)) },
     }
     "v1.RoutingService" {
-        GetRoutes => plain(Role(Reader)).when_fenced(Exports),
+        GetRoutes => plain(Role(Reader)).when_fenced(Salvages),
     }
     "v1.TokenService" {
         CreateToken => plain(ApiKey),

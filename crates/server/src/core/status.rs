@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anchorhold_consensus::{
-    BrokenReplica, Duplicates, FORMAT_7, FORMAT_10, FullDisk, MapRepair, MapRetention, Replica,
-    Role,
+    BrokenReplica, Duplicates, FORMAT_10, FullDisk, MapRepair, MapRetention, Replica, Role,
 };
 use anchorhold_model::ShardId;
 use anchorhold_model::ShardState;
@@ -167,9 +166,6 @@ fn report_replica(core: &Core, replica: &Replica, load: u64) -> ReplicaReport {
 }
 
 fn report_extension(core: &Core, replica: &Replica, state: &ShardState) -> ReportExtension {
-    if !core.host.protocol().has_format(FORMAT_7) {
-        return ReportExtension::default();
-    }
     let map_bytes = match state.anchors {
         0 => Some(replica.incoming_map_bytes()),
         _ => core.indexes.shard(replica.shard_id()).and_then(|it| it.map_bytes(state.revision)),

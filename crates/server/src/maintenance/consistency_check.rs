@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{DigestError, FORMAT_7, PeerTimeout, Replica, node_of_catalog_replica};
+use anchorhold_consensus::{DigestError, PeerTimeout, Replica, node_of_catalog_replica};
 use anchorhold_model::{NodeId, ShardId};
 use anchorhold_storage::StateError;
 use futures::future::join_all;
@@ -133,15 +133,10 @@ impl Core {
             let (nodes, applied) = found.ok_or_else(|| format!("there is no shard {}", shard.0))?;
             let index = applied + ahead;
             let left = end.remaining();
-            let had_format_7 = self.host.protocol().has_format(FORMAT_7);
             let asked = nodes.into_iter().map(|node| async move {
                 (node, self.ask_digest(node, shard, index, bytes_per_second, left).await)
             });
             let tried = Comparison { index, replicas: join_all(asked).await.into_iter().collect() };
-            if had_format_7 != self.host.protocol().has_format(FORMAT_7) {
-                // Some replicas may have digested their maps' contents, and others the hashes.
-                continue;
-            }
             let known =
                 |one: &Comparison| one.replicas.values().filter(|held| held.is_ok()).count();
             // Who is away says nothing however often it is asked.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anchorhold_consensus::{FORMAT_4, LogPurge, MapPurge, MapRetention, StaleCopies};
+use anchorhold_consensus::{LogPurge, MapPurge, MapRetention, StaleCopies};
 use anchorhold_model::Timestamp;
 use anchorhold_placement::failover::stale_copy::RangeCopy;
 use anchorhold_storage::{DiskState, StateError, replace_file};
@@ -57,8 +57,8 @@ impl Purge {
         show(last.unwrap_or_default());
         while !self.interval.is_zero() {
             tokio::time::sleep(self.interval.min(POLL_INTERVAL_MAX)).await;
-            // Neither in the middle of an upgrade, nor on a fenced node, whose logs may be salvaged.
-            if !self.core.host.protocol().has_format(FORMAT_4) || self.core.host.is_fenced() {
+            // The logs of a fenced node may be salvaged.
+            if self.core.host.is_fenced() {
                 continue;
             }
             let now = self.core.clock.wall();
@@ -206,7 +206,7 @@ fn read(data_dir: &Path) -> Option<Timestamp> {
     std::fs::read_to_string(data_dir.join(FILE)).ok()?.trim().parse().ok().map(Timestamp)
 }
 
-/// When the data directory was created or its upgrade finalized. The first interval begins there, so that
+/// When the data directory was created, migrated or finalized. The first interval begins there, so that
 /// restarts do not postpone it.
 fn stamped(data_dir: &Path) -> Option<Timestamp> {
     let modified = std::fs::metadata(data_dir.join(STAMP_FILE)).ok()?.modified().ok()?;

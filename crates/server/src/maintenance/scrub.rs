@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{Exit, FORMAT_7, Replica, StaleCopies, inspect};
+use anchorhold_consensus::{Exit, Replica, StaleCopies, inspect};
 use anchorhold_model::ShardId;
 use anchorhold_storage::log_store::GroupId;
 use metrics::{counter, gauge};
@@ -87,7 +87,6 @@ impl Scrub {
                 reading,
             ));
             if saved.as_ref() != Some(&progress)
-                && core.host.protocol().has_format(FORMAT_7)
                 && core.offload.blocking(|| progress.write(&self.data_dir)).is_ok()
             {
                 saved = Some(progress);

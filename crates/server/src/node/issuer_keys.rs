@@ -3,7 +3,6 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_7;
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_model::catalog::{Issuer, NodeState};
 use futures::future::join_all;
@@ -23,10 +22,6 @@ pub(super) fn open(core: &Arc<Core>, data_dir: &Arc<DataDir>) {
         let Some((core, data_dir)) = weak_core.upgrade().zip(weak_dir.upgrade()) else {
             return false;
         };
-        // After a rollback the previous release would leave withdrawn keys in the file.
-        if !core.host.protocol().has_format(FORMAT_7) {
-            return false;
-        }
         let saved = core.offload.blocking(|| data_dir.set_issuer_keys(sets));
         if let Err(error) = &saved {
             tracing::warn!(%error, "cannot save the signing keys of OIDC issuers");

@@ -1,4 +1,4 @@
-//! The search of one shard by radio ids. Needs format 3.
+//! The search of one shard by radio ids.
 
 use std::collections::BTreeSet;
 

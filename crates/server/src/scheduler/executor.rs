@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_7, MemberChange, Replica};
+use anchorhold_consensus::{MemberChange, Replica};
 use anchorhold_model::apply::split::split_key;
 use anchorhold_model::catalog::{self, CatalogCommand, OperatorRecord, Step};
 use anchorhold_model::{Key, KeyRange, NodeId, ReplicaRole, ShardId};
@@ -269,9 +269,6 @@ impl Core {
 
 /// Notes in the catalog that no user has asked for a shard. If that fails, the shard merely stays.
 async fn allow_merge(core: &Core, shard_id: ShardId) {
-    if !core.host.protocol().has_format(FORMAT_7) {
-        return;
-    }
     let command = CatalogCommand::AllowMerge { shard_id };
     if let Err(error) = core.host.propose_catalog(command, PROPOSE_TIMEOUT).await {
         tracing::info!(%error, %shard_id, "cannot mark a new shard for automatic merges");

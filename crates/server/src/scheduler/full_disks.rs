@@ -87,7 +87,7 @@ fn replicas(survey: &Poll, node_id: NodeId) -> impl Iterator<Item = &ReplicaRepo
     report.flat_map(|report| report.replicas.values().map(|replica| &**replica))
 }
 
-/// The bytes that a replica's removal would free. Before format 9 a node does not say.
+/// The bytes that a replica's removal would free. Only a node with a full disk says.
 fn freeable(replica: &ReplicaReport) -> u64 {
     replica.extension.freeable_bytes.unwrap_or(replica.bytes)
 }
@@ -132,7 +132,7 @@ fn stalest<'a, 'r>(
         let shard = view.shard(report.shard).filter(|_| view.operator(report.shard).is_none())?;
         let own = shard.replicas.iter().find(|it| it.node_id == node_id)?;
         let others = shard.replicas.iter().filter(|it| it.node_id != node_id);
-        // An older node's bytes may be about to follow the deletes that it has.
+        // Without that figure, its bytes may be about to follow the deletes that it has.
         let is_stale = 0 < own.lag_entries || report.extension.freeable_bytes.is_some();
         let is_spare = shard.leader.is_some_and(|leader| leader != node_id)
             && is_stale

@@ -12,7 +12,7 @@ use anchorhold_model::ShardState;
 
 use super::preparation::Preparation;
 use super::read::is_fresh;
-use super::rows::{ReplicaRows, gave_up};
+use super::rows::ReplicaRows;
 use super::{Routed, dispatch};
 use crate::core::Core;
 use crate::deadline::Deadline;
@@ -66,7 +66,7 @@ pub(super) async fn serve(
             (Err(NoAnswer::Moved), _) if steps.may_repeat() => wanted = query.k.saturating_mul(2),
             // The index was built just now, without them. The next wait asks for them.
             (Err(NoAnswer::NoProjections), _) if steps.may_repeat() => {}
-            (Err(why), _) => return Err(gave_up(core, why)),
+            (Err(why), _) => return Err(why.into()),
             (Ok(anchors), _) => {
                 core.indexes.note_search(&current.index, search.frame());
                 let served = core.served(replica, &replica.state(), current.staleness, read.level);
@@ -117,15 +117,15 @@ impl Steps<'_> {
     ) -> Result<Option<Arc<ShardIndex>>, ShardError> {
         let Preparation { core, replica, .. } = self.preparation;
         let index = core.indexes.shard(replica.shard_id());
-        let index = index.ok_or_else(|| gave_up(core, NoAnswer::NoIndex))?;
+        let index = index.ok_or(NoAnswer::NoIndex)?;
         let build_wait = || by.remaining().min(INDEX_BUILD_WAIT);
         let wait = if index.is_ready() { by.remaining() } else { build_wait() };
         let failure = if !index.reach(state.revision, state.shard_time, wait).await {
-            if index.is_ready() { ShardError::Behind } else { gave_up(core, NoAnswer::NoIndex) }
+            if index.is_ready() { ShardError::Behind } else { NoAnswer::NoIndex.into() }
         } else if self.search.horizontal.is_some()
             && !core.indexes.reach_projections(&index, build_wait()).await
         {
-            gave_up(core, NoAnswer::NoProjections)
+            NoAnswer::NoProjections.into()
         } else {
             return Ok(Some(index));
         };

@@ -3,12 +3,11 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use anchorhold_consensus::{FORMAT_9, Replica};
+use anchorhold_consensus::Replica;
 use anchorhold_index::search::{Context, NoAnswer, TimeLimit};
 use anchorhold_index::{Rows, RowsError};
 use anchorhold_model::{Anchor, AnchorId, KeyRange, ShardState};
 
-use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::protocol::ShardError;
 
@@ -48,25 +47,16 @@ impl TimeLimit for Deadline {
     }
 }
 
-/// Why a search for the nearest anchors has ended without them, as far as every peer can read it.
-pub(super) fn gave_up(core: &Core, why: NoAnswer) -> ShardError {
-    let may_succeed_later =
-        matches!(why, NoAnswer::Moved | NoAnswer::NoIndex | NoAnswer::NoProjections);
-    if may_succeed_later && core.host.protocol().has_format(FORMAT_9) {
-        return ShardError::SearchGaveUp { reason: why.to_string() };
-    }
-    why.into()
-}
-
 impl From<NoAnswer> for ShardError {
     fn from(why: NoAnswer) -> Self {
         match why {
             NoAnswer::IsScan => Self::Busy,
             NoAnswer::OutOfTime => Self::TimeUp,
             NoAnswer::Position(_) => Self::Misunderstood { reason: why.to_string() },
-            NoAnswer::Moved | NoAnswer::NoIndex | NoAnswer::NoProjections | NoAnswer::Rows(_) => {
-                Self::Failed { reason: why.to_string() }
+            NoAnswer::Moved | NoAnswer::NoIndex | NoAnswer::NoProjections => {
+                Self::SearchGaveUp { reason: why.to_string() }
             }
+            NoAnswer::Rows(_) => Self::Failed { reason: why.to_string() },
         }
     }
 }

@@ -258,7 +258,6 @@ impl KeySet {
         let (error, has_none) = (keys.error.as_ref()?, keys.keys.is_empty());
         let (url, audience) = (&self.issuer.url, &self.issuer.audience);
         let effect = if has_none { "its tokens are rejected" } else { "the last ones stay in use" };
-        // The commands of release 0.6.0 look for these words.
         let message = format!(
             "cannot fetch the signing keys of issuer {url} (audience {audience}), so {effect}: {error}"
         );

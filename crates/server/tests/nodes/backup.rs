@@ -29,7 +29,8 @@ impl Reader {
     async fn read(&self, cluster: &Cluster, after: Option<ShardPosition>) -> Read {
         let mut client = BackupServiceClient::new(cluster.authorized(self.node, ADMIN_KEY));
         let v1::KeyRange { start, end } = range_to_wire(&self.range);
-        let mut request = wire::ReadShardRequest { start, end, after, ..Default::default() };
+        let mut request =
+            wire::ReadShardRequest { start, end, after, format: 3, ..Default::default() };
         let (mut pages, mut all) = (0, wire::BackupAnchors::default());
         loop {
             let page = client.read_shard(request.clone()).await.unwrap().into_inner();

@@ -377,12 +377,12 @@ impl Cluster {
         self.nodes[node].take().unwrap().shutdown().await;
     }
 
-    /// Restarts all nodes with an earlier format stamp, as an upgrade leaves them. They must not
+    /// Restarts all nodes with the previous release's format stamp, as an upgrade leaves them. They must not
     /// have stored anything in a newer format.
-    pub(crate) async fn unfinalize(&mut self, format: u32) {
+    pub(crate) async fn unfinalize(&mut self) {
         self.stop_all().await;
         for node in 0..self.nodes.len() {
-            let stamp = format!(r#"{{"data_format":{format},"written_by":"0.1.0"}}"#);
+            let stamp = r#"{"data_format":9,"written_by":"0.8.0"}"#;
             std::fs::write(self.dir(node).join("format"), stamp).unwrap();
         }
         for node in 0..self.nodes.len() {

@@ -1,12 +1,11 @@
 //! Evidence that a client carries from frame to frame, through nodes and shards.
 
-use anchorhold_consensus::FORMAT_5;
 use anchorhold_device::convert::{landmark_map_to_wire, observation_to_wire};
 use anchorhold_localization::synthetic::{Recipe, Scene};
 use anchorhold_localization::{Features, Gravity, LandmarkMap, Query};
 use anchorhold_model::AnchorId;
+use anchorhold_proto::admin_v1::SplitShardRequest;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
-use anchorhold_proto::admin_v1::{FinalizeClusterRequest, SplitShardRequest};
 use anchorhold_proto::v1::localization_service_client::LocalizationServiceClient;
 use anchorhold_proto::v1::localize_request::Prior;
 use anchorhold_proto::{Reason, v1};
@@ -131,7 +130,7 @@ async fn the_evidence_of_a_hidden_anchor_is_treated_like_that_of_a_deleted_one()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn evidence_is_bounded_and_waits_for_the_finalized_upgrade() {
+async fn evidence_is_bounded() {
     let mut account = Account::start(1, 1, 32).await;
     let id = account.create(47.0, map(500, down())).await;
     for (time_s, bytes, is_valid) in [
@@ -145,10 +144,6 @@ async fn evidence_is_bounded_and_waits_for_the_finalized_upgrade() {
         let error = account.localize(0, request).await.err().map(reason);
         assert_eq!(error, (!is_valid).then_some(Reason::FieldInvalid), "{time_s:?}, {bytes}");
     }
-    account.cluster.unfinalize(FORMAT_5).await;
-    assert!(after_two_frames(&account, &[&id]).await.is_empty());
-    let mut admin = ClusterServiceClient::new(account.cluster.authorized(0, ADMIN_KEY));
-    admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap();
     assert!(!after_two_frames(&account, &[&id]).await.is_empty());
     account.cluster.stop_all().await;
 }

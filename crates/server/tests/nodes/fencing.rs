@@ -46,17 +46,11 @@ fn for_salvage<T>(message: T) -> tonic::Request<T> {
 /// Node 0 refuses reads that do not ask for salvage, and those of backups even if they do.
 async fn assert_misleads_nobody(cluster: &Cluster, key: &str, anchor: &v1::Anchor) {
     let get = || v1::GetAnchorRequest { id: anchor.id.clone(), read: None };
-    let mut list = tonic::Request::new(v1::ListAnchorsRequest::default());
-    list.metadata_mut().insert("authorization", format!("Bearer {key}").parse().unwrap());
-    let address = format!("http://{}", node(cluster, 0).addresses().client);
-    let endpoint = tonic::transport::Endpoint::from_shared(address).unwrap();
-    let channel = endpoint.user_agent("grpc-python/1.70.0").unwrap().connect_lazy();
-    let mut python = v1::anchor_service_client::AnchorServiceClient::new(channel);
     let mut backups = BackupServiceClient::new(cluster.authorized(0, ADMIN_KEY));
     for refused in [
         cluster.anchors(0, key).get_anchor(get()).await.unwrap_err(),
         cluster.anchors(0, "ahk_later_0123456789abcdef").get_anchor(get()).await.unwrap_err(),
-        python.list_anchors(list).await.unwrap_err(),
+        cluster.anchors(0, key).list_anchors(v1::ListAnchorsRequest::default()).await.unwrap_err(),
         cluster
             .accounts(0)
             .list_accounts(admin_v1::ListAccountsRequest::default())
@@ -81,9 +75,12 @@ async fn assert_misleads_nobody(cluster: &Cluster, key: &str, anchor: &v1::Ancho
 
 /// Node 0 reads through other fenced nodes, leads its clients nowhere else, and writes nothing.
 async fn assert_salvages(cluster: &Cluster, key: &str, anchor: &v1::Anchor) {
-    // As the `export` of 0.2.0: tonic's user agent, and no header.
     let listed = eventually("the old region answers", || async {
-        cluster.anchors(0, key).list_anchors(v1::ListAnchorsRequest::default()).await.ok()
+        cluster
+            .anchors(0, key)
+            .list_anchors(for_salvage(v1::ListAnchorsRequest::default()))
+            .await
+            .ok()
     })
     .await;
     assert_eq!(listed.into_inner().anchors, std::slice::from_ref(anchor));
@@ -102,7 +99,7 @@ async fn assert_salvages(cluster: &Cluster, key: &str, anchor: &v1::Anchor) {
         assert_eq!(reason_of(&refused), Some(Reason::NodeFenced), "{refused}");
     }
 
-    let mut request = tonic::Request::new(v1::GetRoutesRequest::default());
+    let mut request = for_salvage(v1::GetRoutesRequest::default());
     request.metadata_mut().insert("authorization", format!("Bearer {key}").parse().unwrap());
     let routes = RoutingServiceClient::new(cluster.channel(0)).get_routes(request).await;
     let addresses: Vec<_> =

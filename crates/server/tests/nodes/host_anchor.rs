@@ -1,6 +1,5 @@
 //! HostAnchor, and frames as JPEG.
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_model::{AnchorId, RequestId};
 use anchorhold_proto::admin_v1::account_service_client::AccountServiceClient;
 use anchorhold_proto::convert::{pose_from_wire, transform_from_wire};
@@ -136,26 +135,6 @@ async fn a_bad_jpeg_is_refused_by_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_stored_in_a_new_form_waits_for_finalization_and_jpeg_does_not() {
-    let mut cluster = Cluster::start(1).await;
-    let key = cluster.account("one", 1).await;
-    cluster.unfinalize(FORMAT_3).await;
-    let device = Device(&cluster, &key);
-    let (id, _) = device.host().await;
-    assert_refused(device.host_anchor(jpeg_request(&[0.0, 9.0])).await, Reason::NotFinalized, "");
-    let links = vec![v1::Link { anchor_id: id.clone(), ..Default::default() }];
-    let linked = v1::Anchor { links, ..geo(47.0, 8.5, 400.0) };
-    assert_eq!(cluster.put(&key, linked.clone()).await, Err(Reason::NotFinalized));
-    let update = v1::UpdateAnchorRequest::from(v1::Anchor { id: id.clone(), ..linked });
-    assert_refused(cluster.anchors(0, &key).update_anchor(update).await, Reason::NotFinalized, "");
-    let filter = Some(v1::Filter { linked_to: id.clone(), ..Default::default() });
-    let list = v1::ListAnchorsRequest { filter, ..Default::default() };
-    assert_refused(cluster.anchors(0, &key).list_anchors(list).await, Reason::NotFinalized, "");
-    let frame = as_jpeg(frames(&session(-7.0), &[15.0]).remove(0));
-    assert!(device.resolve(frame, &id).await.unwrap().anchors[0].trusted);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn hosting_without_a_deadline_gets_the_longest_one() {
     let (cluster, key) = start().await;
     cluster.reload(0, |it| it.limits.deadline_ms_default = 1).unwrap();
@@ -181,7 +160,7 @@ async fn a_blank_frame_and_one_with_reversed_rows_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copied_map_keeps_its_quality_once_the_cluster_is_finalized() {
+async fn a_copied_map_keeps_its_quality() {
     let (mut cluster, key) = start().await;
     let (id, _) = Device(&cluster, &key).host().await;
     let feature_map = Some(v1::FeatureMap { format: "other".to_owned(), content: vec![1].into() });
@@ -194,12 +173,6 @@ async fn a_copied_map_keeps_its_quality_once_the_cluster_is_finalized() {
     };
     assert_eq!(stored(&cluster, 180).await.unwrap(), (3_383, 180));
     assert_refused(stored(&cluster, 181).await, Reason::FieldInvalid, "view_arc_deg");
-    let mut old = Cluster::start(1).await;
-    let key = old.account("one", 1).await;
-    old.unfinalize(FORMAT_4).await;
-    let request = v1::SetFeatureMapRequest { id: Device(&old, &key).host().await.0, ..set.clone() };
-    let anchor = old.anchors(0, &key).set_feature_map(request).await.unwrap().into_inner().anchor;
-    assert_eq!(anchor.unwrap().feature_map.unwrap().landmarks, 0);
     cluster.stop_all().await;
 }
 
@@ -241,8 +214,7 @@ async fn a_map_that_the_device_has_built_is_hosted_once_on_a_node_that_takes_no_
     let upright =
         transform_from_wire(v1::RigidTransform { position: None, orientation: pose.orientation });
     assert!(0.999 < (upright * nalgebra::Vector3::y()).z, "{upright}");
-    cluster.unfinalize(FORMAT_4).await;
-    assert_refused(Device(&cluster, &key).host_anchor(request).await, Reason::NotFinalized, "");
+    cluster.stop_all().await;
 }
 
 /// Stores what request 2 would, without a record of that request, and then sends it.

@@ -323,10 +323,9 @@ async fn others_are_served_while_maps_are_built(account: &Account) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_filter_by_map_finds_a_place_behind_many_notes_before_finalization() {
+async fn the_filter_by_map_finds_a_place_behind_many_notes() {
     // With four nodes one has no replica, and forwards.
     let mut account = Account::start(4, 1, 32).await;
-    account.cluster.unfinalize(anchorhold_consensus::FORMAT_5).await;
     let (cluster, key) = (&account.cluster, &account.key);
     let ids = vec!["radio:hall".to_owned()];
     let tagged = |latitude_deg| v1::Anchor { tags: ids.clone(), ..geo(latitude_deg, 8.5, 400.0) };

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_6;
-use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::v1::AccessRole;
 use anchorhold_proto::{Reason, admin_v1, v1};
 use anchorhold_tls::generate::Authority;
@@ -18,7 +16,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo};
+use crate::cluster::{Cluster, eventually, geo};
 use crate::credentials::reason;
 use crate::tls::Files;
 
@@ -408,19 +406,15 @@ async fn a_token_that_is_bound_to_a_key_works_only_while_its_issuer_allows_that(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_issuer_from_before_the_upgrade_accepts_bound_tokens_until_it_is_told_otherwise() {
+async fn an_issuer_that_accepts_bound_tokens_does_so_until_it_is_told_otherwise() {
     let key = SigningKey::new("one");
     let issuer = Issuer::start(vec![key.jwk()]).await;
     let bound = key.sign(&issuer.claims(json!({"cnf": {"jkt": "AAAA"}})));
     let rejecting = admin_v1::Issuer { reject_bound_tokens: Some(true), ..issuer.settings() };
     let mut cluster = Cluster::start(1).await;
     let account = cluster.who(0, &cluster.account("mine", 1).await).await.unwrap().account;
-    cluster.unfinalize(FORMAT_6).await;
-    trust(&cluster, account, issuer.settings()).await.unwrap();
-    assert_eq!(trust(&cluster, account, rejecting.clone()).await, Err(Reason::NotFinalized));
-
-    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
-    admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await.unwrap();
+    let accepting = admin_v1::Issuer { reject_bound_tokens: Some(false), ..issuer.settings() };
+    trust(&cluster, account, accepting).await.unwrap();
     assert_eq!(role(&cluster, &bound).await, Ok(AccessRole::Reader));
     assert!(!trust(&cluster, account, issuer.settings()).await.unwrap().reject_bound_tokens);
     assert_eq!(role(&cluster, &bound).await, Ok(AccessRole::Reader));

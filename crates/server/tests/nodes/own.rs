@@ -2,7 +2,6 @@
 //! What such a token may change is in `grants` and `permissions`.
 
 use anchorhold_proto::admin_v1::backup_service_client::BackupServiceClient;
-use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::v1::AccessRole::{Contributor, Reader};
 use anchorhold_proto::{Reason, admin_v1, v1};
 use base64::Engine as _;
@@ -10,7 +9,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use serde_json::Value;
 use tokio::net::TcpListener;
 
-use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo, request_id};
+use crate::cluster::{ADMIN_KEY, Cluster, geo, request_id};
 use crate::credentials::{own_terms, reason, terms};
 
 fn claims(token: &str) -> Value {
@@ -67,7 +66,7 @@ async fn only_owners_create_them_and_their_anchors_are_their_own(cluster: &Clust
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_own_rule_and_role_maps_wait_for_finalization_and_reach_every_node_and_backup() {
+async fn the_own_rule_and_role_maps_reach_every_node_and_backup() {
     let mut cluster = Cluster::start(3).await;
     let key = cluster.account("mine", 1).await;
     let account = cluster.who(0, &key).await.unwrap().account;
@@ -97,16 +96,6 @@ async fn the_own_rule_and_role_maps_wait_for_finalization_and_reach_every_node_a
         cluster.accounts(node).set_issuer(request).await.map(drop).map_err(reason)
     };
 
-    cluster.unfinalize(2).await;
-    eventually("the key is known", || async { cluster.who(0, &key).await.ok() }).await;
-    assert_eq!(cluster.token(&key, own_terms("ann")).await, Err(Reason::NotFinalized));
-    assert_eq!(trust(&cluster, 0).await, Err(Reason::NotFinalized));
-    assert_eq!(map(&cluster, 0).await, Err(Reason::NotFinalized));
-    assert_eq!(restore(&cluster, &issuer("restored")).await, Err(Reason::NotFinalized));
-
-    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
-    admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await.unwrap();
-    cluster.wait_healthy().await;
     only_owners_create_them_and_their_anchors_are_their_own(&cluster, &key).await;
     // At least one of the two forwards the command to the catalog's leader.
     for node in 0..2 {

@@ -144,7 +144,8 @@ async fn a_taken_alias_a_replayed_create_and_an_old_backup_do_not_show_a_restric
     let account = anchorhold_model::AccountNumber(cluster.who(0, &key).await.unwrap().account);
     let start = anchorhold_model::KeyRange::of_account(account).start.to_bytes().to_vec();
     let mut backups = BackupServiceClient::new(cluster.authorized(0, ADMIN_KEY));
-    for (format, expected) in [(0, Err(Reason::FieldInvalid)), (2, Ok(()))] {
+    let refused = Err(Reason::FieldInvalid);
+    for (format, expected) in [(0, refused), (2, refused), (3, Ok(()))] {
         let read = admin_v1::ReadShardRequest {
             start: start.clone().into(),
             format,
@@ -235,28 +236,20 @@ async fn a_token_with_maps_gets_those_of_the_known_ids_that_it_sees_and_finds_no
     ];
     assert_eq!(refused.map(|status| status.map(reason)), [denied; 2]);
     let unset = Some(v1::TokenScope { kind: Some(v1::token_scope::Kind::KnownIdsWithMaps(false)) });
-    let unset = v1::CreateTokenRequest { scope: unset, ..with_maps.clone() };
+    let unset = v1::CreateTokenRequest { scope: unset, ..with_maps };
     assert_eq!(cluster.token(&key, unset).await, Err(Reason::FieldInvalid));
-    cluster.unfinalize(anchorhold_consensus::FORMAT_4).await;
-    assert_eq!(cluster.token(&key, with_maps).await, Err(Reason::NotFinalized));
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn audiences_wait_for_finalization_and_hold_through_a_split_a_merge_and_a_restart() {
+async fn audiences_hold_through_a_split_a_merge_and_a_restart() {
     // One of four nodes has no replica, and forwards.
     let mut cluster = start(4).await;
     let key = cluster.account("app", 1).await;
     let eve = cluster.token(&key, terms("eve", Owner)).await.unwrap();
     let public = cluster.put(&key, restricted(&[])).await.unwrap();
-    cluster.unfinalize(3).await;
-    eventually("the key is known", || async { cluster.who(0, &key).await.ok() }).await;
     let hidden = v1::Anchor { id: public.id.clone(), ..restricted(&["group:red"]) };
-    assert_eq!(cluster.put(&key, hidden.clone()).await, Err(Reason::NotFinalized));
-    assert_eq!(cluster.change(&key, hidden.clone(), "audience").await, Err(Reason::NotFinalized));
-    assert_eq!(cluster.token(&key, member("bob", &["red"])).await, Err(Reason::NotFinalized));
-    assert_eq!(cluster.change(&key, hidden.clone(), "*").await, Err(Reason::NotFinalized));
-    let has_new_fields = async |cluster: &Cluster| {
+    let has_fields = async |cluster: &Cluster| {
         let get = serde_json::json!({"id": hidden.id}).to_string().into_bytes();
         let path = "/anchorhold.v1.AnchorService/GetAnchor";
         let got =
@@ -264,14 +257,11 @@ async fn audiences_wait_for_finalization_and_hold_through_a_split_a_merge_and_a_
                 .await;
         ["tags", "audience", "links"].map(|field| got["anchor"].get(field).is_some())
     };
-    assert_eq!(has_new_fields(&cluster).await, [true, false, false]);
     cluster.change(&eve, public, "tags").await.unwrap();
     assert_eq!([cluster.counts(&eve).await, cluster.counts(&key).await], [[1; 4]; 2]);
 
-    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
-    admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await.unwrap();
-    cluster.wait_healthy().await;
-    assert_eq!(has_new_fields(&cluster).await, [true; 3]);
+    let admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    assert_eq!(has_fields(&cluster).await, [true; 3]);
     let bob = cluster.token(&key, member("bob", &["red"])).await.unwrap();
     let mut ids = Vec::new();
     for _ in 0..8 {

@@ -5,7 +5,6 @@ mod plain_scan;
 
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_7, FORMAT_8};
 use anchorhold_model::{Key, KeyRange};
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::query::Grouping;
@@ -40,7 +39,7 @@ fn in_a_line(count: u32) -> Vec<v1::Anchor> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bad_queries_are_refused_and_new_ones_wait_for_finalization() {
+async fn bad_queries_are_refused() {
     let mut cluster = Cluster::start(1).await;
     let key = cluster.account("one", 1).await;
     create(&cluster, &key, in_a_line(2)).await;
@@ -69,35 +68,8 @@ async fn bad_queries_are_refused_and_new_ones_wait_for_finalization() {
     let first = anchors.list_anchors(list("", "create_time")).await.unwrap().into_inner();
     let other = v1::ListAnchorsRequest { page_token: first.next_page_token, ..list("", "") };
     assert_eq!(reason(anchors.list_anchors(other).await.unwrap_err()), Reason::PageTokenMismatch);
-
-    drop(anchors);
-    cluster.unfinalize(FORMAT_8).await;
-    let mut anchors = cluster.anchors(0, &key);
     anchors.list_anchors(list("NOT tags:'a'", "createTime DESC")).await.unwrap();
-    for new in ["not tags:'a'", "alias:'a'", "alias IN ('a')"] {
-        let near = v1::LocateRequest::from(v1::NearPoint::on_earth(0.0, 8.0, 0.0, 1));
-        let near = v1::LocateRequest { filter: matching(new), ..near };
-        let counted = v1::CountAnchorsRequest { filter: matching(new), ..Default::default() };
-        let refusals = [
-            anchors.list_anchors(list(new, "")).await.unwrap_err(),
-            anchors.count_anchors(counted).await.unwrap_err(),
-            cluster.locates(0, &key).locate(near).await.unwrap_err(),
-        ];
-        assert_eq!(refusals.map(reason), [Reason::NotFinalized; 3]);
-    }
-
     drop(anchors);
-    cluster.unfinalize(FORMAT_7).await;
-    let mut anchors = cluster.anchors(0, &key);
-    let near = v1::LocateRequest::from(v1::NearPoint::on_earth(0.0, 8.0, 0.0, 1));
-    let near = v1::LocateRequest { filter: matching("tags:*"), ..near };
-    let refusals = [
-        anchors.list_anchors(list("tags:*", "")).await.unwrap_err(),
-        anchors.list_anchors(list("", "create_time")).await.unwrap_err(),
-        anchors.count_anchors(count("", None)).await.unwrap_err(),
-        cluster.locates(0, &key).locate(near).await.unwrap_err(),
-    ];
-    assert_eq!(refusals.map(reason), [Reason::NotFinalized; 4]);
     cluster.stop_all().await;
 }
 

@@ -28,9 +28,8 @@ async fn create_places(account: &Account) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_shards_find_every_place_and_try_four_maps_together_also_before_finalization() {
+async fn two_shards_find_every_place_and_try_four_maps_together() {
     let mut account = Account::start(1, 1, 32).await;
-    account.cluster.unfinalize(anchorhold_consensus::FORMAT_6).await;
     let ids = create_places(&account).await;
     let core = account.cluster.nodes[0].as_ref().unwrap().core();
     let mut keys = Vec::from_iter(ids.iter().map(|id| id.parse::<AnchorId>().unwrap().key()));

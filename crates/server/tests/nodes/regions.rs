@@ -146,7 +146,7 @@ async fn check_backup_stays_in_region(cluster: &Cluster, account: u32, id: &str)
     use admin::backup_service_client::BackupServiceClient;
     let through = |node| BackupServiceClient::new(cluster.authorized(node, ADMIN_KEY));
     let start = (u128::from(account) << 96).to_be_bytes().to_vec().into();
-    let read = admin::ReadShardRequest { start, ..Default::default() };
+    let read = admin::ReadShardRequest { start, format: 3, ..Default::default() };
     through(1).read_shard(read.clone()).await.unwrap();
     assert_refused(through(0).read_shard(read).await, Reason::WrongRegion, "south");
     let get = admin::GetStoredAnchorsRequest { ids: vec![id.to_owned()] };
@@ -357,14 +357,6 @@ async fn a_spanned_account_is_served_without_its_home_region() {
 async fn unset(cluster: &Cluster, region: &str) -> Result<(), Status> {
     let request = admin::UnsetRegionRequest { region: region.to_owned() };
     cluster.regions(0).unset_region(request).await.map(drop)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unset_waits_for_the_upgrade_to_be_finalized() {
-    let mut cluster = Cluster::start(1).await;
-    cluster.unfinalize(2).await;
-    assert_refused(unset(&cluster, "local").await, Reason::NotFinalized, "region unset");
-    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -205,16 +205,10 @@ async fn erase(cluster: &Cluster, node: usize, key: &str) -> Result<u32, Reason>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_erasure_waits_for_finalization_takes_expired_anchors_and_refuses_their_restore() {
+async fn an_erasure_takes_expired_anchors_and_refuses_their_restore() {
     // One of four nodes has no replica of each shard, and forwards.
     let mut cluster = start(4).await;
     let key = cluster.account("app", 2).await;
-    cluster.unfinalize(4).await;
-    eventually("the key is known", || async { cluster.who(0, &key).await.ok() }).await;
-    assert_eq!(erase(&cluster, 0, &key).await, Err(Reason::NotFinalized));
-    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
-    admin.finalize_cluster(admin_v1::FinalizeClusterRequest {}).await.unwrap();
-    cluster.wait_healthy().await;
 
     let of = |creator: &str, latitude| v1::Anchor {
         creator: creator.to_owned(),

@@ -54,6 +54,8 @@ struct Disk {
     space: Option<u64>,
     /// The call from which on nothing can be allocated.
     full_from: Option<u64>,
+    /// The directory in which no file can be created.
+    full_dir: Option<PathBuf>,
     calls: u64,
     fault: Option<(u64, Fault)>,
     /// The call at which the power is cut, beside any other fault.
@@ -169,6 +171,11 @@ impl MemoryFs {
         (disk.calls, disk.cut, disk.full_from) = (calls, cut, full_from);
         drop(disk);
         next
+    }
+
+    /// Lets every new file in this directory fail for want of space, also after a crash. `None` ends that.
+    pub fn set_full_dir(&self, dir: Option<&Path>) {
+        self.disk.lock().full_dir = dir.map(Path::to_owned);
     }
 
     /// Sets the bytes that may still be allocated; `None` means any number.
@@ -381,6 +388,7 @@ impl Disk {
             durable_names,
             dirs: self.dirs.clone(),
             space: self.space,
+            full_dir: self.full_dir.clone(),
             ids: self.ids,
             ..Self::default()
         };
@@ -459,6 +467,9 @@ impl FileSystem for MemoryFs {
     fn create(&self, path: &Path, length: u64) -> io::Result<Arc<dyn File>> {
         look_before(&self.disk);
         let mut disk = self.disk.lock();
+        if disk.full_dir.as_ref().is_some_and(|dir| path.starts_with(dir)) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let fault = disk.call("create", &path)?;
         if disk.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());

@@ -15,6 +15,7 @@ use anchorhold_tests::rpc::geo_anchor;
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use tokio::process::{Child, Command};
 
+use super::migration::{assert_refused, stop};
 use super::{check_account, prepare, release, stamp, two_regions, unpack};
 use crate::regions::terminal::Terminal;
 
@@ -127,7 +128,7 @@ impl Upgrade {
         terminal.eventually("cluster status --check").await;
     }
 
-    /// Each node serves the features of formats 3 to 8, and the backup goes on.
+    /// Each node serves the previous release's features, and the backup goes on.
     async fn check_features(&self) {
         let terminal = &self.terminal;
         for endpoint in terminal.state().endpoints() {
@@ -148,7 +149,7 @@ impl Upgrade {
 
             self.check_private_note(&endpoint, &own).await;
             self.check_digest(&own).await;
-            super::queries::check_new_spellings(terminal, &endpoint, &own).await;
+            super::queries::check_spellings(terminal, &endpoint, &own).await;
             self.check_map(&endpoint).await;
             run("token create ann --known-ids --maps");
             run("anchor put --lat 5 --lon 6 --creator erin");
@@ -179,7 +180,7 @@ impl Upgrade {
         assert!(map.content == large_map(), "{endpoint}");
     }
 
-    /// A long page of linked anchors has a digest, which needs format 6.
+    /// A long page of linked anchors has a digest.
     async fn check_digest(&self, author: &Client) {
         let links = vec![v1::Link { anchor_id: self.tagged.clone(), ..Default::default() }];
         let note = v1::Anchor { links, ..geo_anchor(1.0, 2.0, 0.0) };
@@ -261,31 +262,49 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ANCHORHOLD_PREVIOUS_BINARY"]
-async fn nodes_of_both_releases_serve_and_join_a_cluster_that_was_never_finalized() {
+async fn this_release_stays_out_of_a_running_cluster_until_the_previous_one_has_finalized_it() {
     let previous = required_path("ANCHORHOLD_PREVIOUS_BINARY");
-    let _permit = reserve_nodes(6).await;
-    // The recording of `c85054f` has one region, so the nodes of the other join.
-    for (commit, format) in [("c85054f", 2), ("faa8318", 5)] {
-        let directory = unpack(&release(commit));
-        let mut cluster = prepare(directory.path(), two_regions(), "");
-        for name in ["b1", "d1", "f1"] {
-            cluster.set_binary(name, Some(previous.clone()));
-        }
-        cluster.start_all(|_| {}).await.unwrap();
-        check_account(&cluster, directory.path()).await;
-        let terminal = Terminal::new(cluster, directory);
-        for leader in ["a1", "b1"] {
-            terminal.eventually(&format!("shard transfer s1 --to {leader} --wait")).await;
-            terminal.eventually("shard compare s1").await;
-        }
-        for endpoint in terminal.state().endpoints() {
-            let user = client(vec![endpoint], &terminal.api_key).await;
-            user.create_anchor(geo_anchor(3.0, 4.0, 0.0)).await.unwrap();
-        }
-        for node in terminal.state().nodes {
-            assert_eq!(stamp(terminal.cluster().data_dir(), &node.name), format, "{}", node.name);
-            let log = terminal.cluster().log(&node.name).unwrap();
-            assert!(!log.contains("refusing a peer"), "{log}");
-        }
+    let _permit = reserve_nodes(4).await;
+    // The recording has one region, so a node of the other joins.
+    let directory = unpack(&release("c85054f"));
+    let mut cluster = prepare(directory.path(), two_regions(), "");
+    let old = ["a1", "b1", "c1"].map(str::to_owned);
+    for name in &old {
+        cluster.set_binary(name, Some(previous.clone()));
+        cluster.start_node(name).unwrap();
+    }
+    cluster.wait_ready(&old, &mut |_| {}).await.unwrap();
+    stop(&mut cluster, "c1").await;
+    cluster.set_binary("c1", None);
+    assert_refused(&cluster, "c1", "runs with data format 2").await;
+    cluster.start_node("d1").unwrap();
+    until("the new node refuses to join", || async {
+        let log = cluster.log("d1").unwrap();
+        if log.contains("the cluster has data format 2") { Ok(()) } else { Err(log) }
+    })
+    .await;
+    assert_eq!(old.each_ref().map(|name| stamp(directory.path(), name)), [2; 3]);
+
+    // The way out that both messages name.
+    cluster.set_binary("c1", Some(previous.clone()));
+    cluster.start_node("c1").unwrap();
+    let state = cluster.state().unwrap();
+    until("the finalization", || async {
+        let mut finalize = Command::new(&previous);
+        finalize.args(["cluster", "finalize"]).env_clear();
+        finalize.env("ANCHORHOLD_ENDPOINTS", &state.endpoints()[0]);
+        finalize.env("ANCHORHOLD_ADMIN_KEY_FILE", &state.admin_key_file);
+        super::stdout(finalize.output().await.unwrap())
+    })
+    .await;
+    stop(&mut cluster, "c1").await;
+    cluster.set_binary("c1", None);
+    cluster.start_node("c1").unwrap();
+    cluster.wait_ready(&["c1", "d1"].map(str::to_owned), &mut |_| {}).await.unwrap();
+    check_account(&cluster, directory.path()).await;
+    for name in ["a1", "b1", "c1", "d1"] {
+        assert_eq!(stamp(directory.path(), name), 9, "{name}");
+        let log = cluster.log(name).unwrap();
+        assert!(!log.contains("refusing a peer"), "{log}");
     }
 }

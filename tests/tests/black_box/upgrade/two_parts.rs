@@ -1,19 +1,17 @@
 //! A map with an ALIKED part under the previous release, whose binary `ANCHORHOLD_PREVIOUS_BINARY` names.
 
 use std::path::Path;
-use std::process::Command;
 
 use anchorhold_client::v1::DescriptorKind::{AlikedT16, RootSift};
-use anchorhold_client::{Client, ClientConfig, Reason, v1};
+use anchorhold_client::{Client, ClientConfig};
 use anchorhold_cluster::{LaunchConfig, ProcessCluster, Topology};
-use anchorhold_mapping::Aliked;
 use anchorhold_tests::binary;
 use anchorhold_tests::cluster::reserve_nodes;
 use anchorhold_tests::input::required_path;
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 
 use crate::regions::terminal::Terminal;
-use crate::revisit::aliked::{Road, create, inputs, parts, with_keypoints};
+use crate::revisit::aliked::{Road, create, inputs, parts};
 
 /// Restarts all nodes with a binary; `None` is this build.
 async fn restart(terminal: &Terminal, binary: Option<&Path>) -> Client {
@@ -27,7 +25,6 @@ async fn restart(terminal: &Terminal, binary: Option<&Path>) -> Client {
         })
         .await;
     }
-    // Only now: a node adopts the format of a peer that still runs.
     for node in &nodes {
         terminal.cluster().set_binary(&node.name, binary.map(Path::to_owned));
         terminal.cluster().start_node(&node.name).unwrap();
@@ -40,7 +37,7 @@ async fn restart(terminal: &Terminal, binary: Option<&Path>) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ANCHORHOLD_PREVIOUS_BINARY and ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
-async fn both_releases_search_the_second_part_of_a_map_from_format_4_on() {
+async fn both_releases_search_the_second_part_of_a_map() {
     let previous = required_path("ANCHORHOLD_PREVIOUS_BINARY");
     let _permit = reserve_nodes(3).await;
     let [weights, folder] = inputs();
@@ -67,31 +64,12 @@ async fn both_releases_search_the_second_part_of_a_map_from_format_4_on() {
     terminal.eventually("cluster status --check").await;
     terminal.api_key = terminal.json("account create app")["api_key"].as_str().unwrap().to_owned();
 
-    // As an upgrade from 0.2.0 leaves them.
-    for node in terminal.state().nodes {
-        let stamp = terminal.cluster().data_dir().join(node.name).join("format");
-        std::fs::write(stamp, r#"{"data_format":3,"written_by":"0.2.0"}"#).unwrap();
-    }
     let client = restart(&terminal, None).await;
     let built = client.build_map(road.request()).await.unwrap();
     let id = create(&client, built.feature_map.clone()).await;
     assert_eq!(road.resolve(&client, &id, road.day()).await, Some(RootSift));
-    // Before format 4, no ALIKED features go to another node.
-    assert_eq!(road.resolve(&client, &id, road.night()).await, None);
-    let network = Aliked::new(&std::fs::read(weights).unwrap()).unwrap();
-    let observation = Some(with_keypoints(&network, &road.night()));
-    let prior = Some(v1::localize_request::Prior::Anchors(v1::AnchorIds { ids: vec![id.clone()] }));
-    let refused =
-        client.localize(v1::LocalizeRequest { observation, prior, ..Default::default() }).await;
-    assert_eq!(refused.unwrap_err().reason(), Some(Reason::NotFinalized));
 
     let client = restart(&terminal, Some(&previous)).await;
-    // This release's command refuses nodes of an earlier one.
-    let mut finalize = Command::new(&previous);
-    finalize.args(["cluster", "finalize"]).env_clear();
-    finalize.env("ANCHORHOLD_ENDPOINTS", terminal.state().endpoints().join(","));
-    finalize.env("ANCHORHOLD_ADMIN_KEY_FILE", terminal.state().admin_key_file);
-    assert!(finalize.status().unwrap().success());
     assert_eq!(road.resolve(&client, &id, road.night()).await, Some(AlikedT16));
     let rebuilt = client.build_map(road.request()).await.unwrap();
     assert!(parts(&rebuilt).aliked.is_some());

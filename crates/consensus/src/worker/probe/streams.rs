@@ -38,7 +38,7 @@ impl StreamProbes {
     }
 
     /// Sends a probe if one is due, and measures how long entries wait in the stream.
-    pub(super) fn probe_data(&mut self, peers: &Peers, peer: &Peer, now: Duration, is_heard: bool) {
+    pub(super) fn probe_data(&mut self, peer: &Peer, now: Duration, is_heard: bool) {
         let is_over =
             |probe: &mut Answer| probe.is_delivered() || probe.wait().now_or_never().is_some();
         if self.in_flight.take_if(is_over).is_some() {
@@ -54,7 +54,7 @@ impl StreamProbes {
             if self.is_quiet(now) { Duration::ZERO } else { self.delay.max(self.last_delay) };
         peer.liveness().set_send_delay(delay);
         if self.in_flight.is_none() && self.sent_at + PROBE_INTERVAL <= now {
-            let is_padded = peers.has_receipts() && self.padded_at + PADDED_INTERVAL <= now;
+            let is_padded = self.padded_at + PADDED_INTERVAL <= now;
             if is_padded {
                 self.padded_at = now;
             }

@@ -1,6 +1,6 @@
 //! Learners miss a split, and get the parent's snapshot long before the child's.
 
-use anchorhold_consensus::{FORMAT_8, MapPurge, MapRetention, StaleCopies};
+use anchorhold_consensus::{MapPurge, MapRetention, StaleCopies};
 use anchorhold_model::FeatureMap;
 use anchorhold_storage::fs::FileSystem as _;
 
@@ -179,16 +179,4 @@ async fn a_stale_copy_that_a_child_replaces_in_part_stays_until_its_account_is_d
         CatalogCommand::DeleteAccount { request_id: RequestId(9), account: AccountNumber(1) };
     propose(&cluster, command).await;
     wait_for_stale_copies(&cluster, &[3], 0).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: replicates across regions"]
-async fn no_stale_copy_is_stored_before_the_upgrade_is_finalized() {
-    let regions = [["north"; 3], ["south"; 3]].concat();
-    let mut cluster = TestCluster::start_at(FORMAT_8, &regions, busy(), || None).await;
-    let change = RegionChange::Pair { pair: "south".to_owned() };
-    propose(&cluster, CatalogCommand::SetRegion { region: "north".to_owned(), change }).await;
-    let Missed { parent, .. } = miss_split(&mut cluster, &[3]).await;
-    shrink(&cluster, parent, &[3]).await;
-    assert_eq!(stale_copies(&cluster, 3), 0);
 }

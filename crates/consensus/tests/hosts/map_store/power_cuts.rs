@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 #[cfg(debug_assertions)]
 use anchorhold_consensus::hooks::Mutant;
@@ -27,8 +26,7 @@ use crate::members::change;
 use crate::merge::merge;
 use crate::split::split;
 use crate::support::{
-    DurableDisk, FormatFile, HOME, NEWEST_FORMAT, PATIENCE, SMALL_LOG, SNAPSHOT_DIR, TestCluster,
-    eventually,
+    DurableDisk, HOME, PATIENCE, SMALL_LOG, SNAPSHOT_DIR, TestCluster, eventually,
 };
 
 /// A record's key has this prefix in the state, and none in a snapshot.
@@ -54,7 +52,6 @@ struct CrashImage {
     /// One disk has lost all that was not synced, and the other a random part of it.
     disks: [MemoryFs; 2],
     checkpointed: Vec<Row>,
-    format: u32,
     acknowledged: BTreeSet<u8>,
 }
 
@@ -121,18 +118,12 @@ impl StateLayer for RecordedState {
 }
 
 impl RecordedState {
-    fn take_image(&self, fs: &MemoryFs, stamp: &FormatFile) {
+    fn take_image(&self, fs: &MemoryFs) {
         let mut recording = self.recording.lock();
-        let (format, disks) = loop {
-            let format = stamp.version.load(Ordering::SeqCst);
-            let disks = [0, 1 + recording.images.len() as u64].map(|seed| fs.after_crash(seed));
-            if format == stamp.version.load(Ordering::SeqCst) {
-                break (format, disks);
-            }
-        };
+        let disks = [0, 1 + recording.images.len() as u64].map(|seed| fs.after_crash(seed));
         let checkpointed = recording.rows[..recording.checkpointed].to_vec();
         let acknowledged = recording.acknowledged.clone();
-        recording.images.push(CrashImage { disks, checkpointed, format, acknowledged });
+        recording.images.push(CrashImage { disks, checkpointed, acknowledged });
     }
 }
 
@@ -160,9 +151,11 @@ impl ScriptRun {
     async fn start(script: Script) -> Self {
         let state = Arc::new(RecordedState::default());
         let recorded = || disk(MemoryFs::new(), state.clone());
-        let format = if script == Script::Conversion { 6 } else { NEWEST_FORMAT };
         let first = || (script != Script::Move).then(recorded);
-        let mut cluster = TestCluster::start_at(format, &[HOME], config(), first).await;
+        let mut cluster = TestCluster::start_in_on(&[HOME], config(), first).await;
+        if script == Script::Conversion {
+            cluster.keep_maps_inline();
+        }
         let shard = fill(&cluster).await;
         // Waits for any collection that began while the snapshot pinned its maps.
         MapPurge::begin(cluster.nodes[0].host()).await.unwrap();
@@ -215,7 +208,7 @@ impl ScriptRun {
                 assert_eq!(file_count(node), usize::from(MAPS - 1));
             }
             Script::Conversion => {
-                cluster.finalize().await;
+                node.disk.files().set_full_dir(None);
                 wait_for_conversion(node, shard).await;
             }
         }
@@ -225,11 +218,11 @@ impl ScriptRun {
     /// Plays the script and stops all nodes. Returns an image for each disk call, and one for the end.
     async fn record(&mut self) -> Vec<CrashImage> {
         let disk = &self.cluster.nodes[self.victim].disk;
-        let (state, fs, stamp) = (self.state.clone(), disk.files().clone(), disk.format.clone());
-        disk.files().before_each_call(move || state.take_image(&fs, &stamp));
+        let (state, fs) = (self.state.clone(), disk.files().clone());
+        disk.files().before_each_call(move || state.take_image(&fs));
         self.play().await;
         disk.files().before_each_call(|| {});
-        self.state.take_image(disk.files(), &disk.format);
+        self.state.take_image(disk.files());
         for node in &mut self.cluster.nodes {
             node.crash(false).await;
         }
@@ -243,7 +236,7 @@ impl ScriptRun {
             let fs = image.disks[(call + turn) % 2].after_kill();
             let node = &mut self.cluster.nodes[self.victim];
             node.disk.durable = Some(disk(fs, Arc::new(state)));
-            node.disk.format.version.store(image.format, Ordering::SeqCst);
+            node.disk.files().set_full_dir(None);
             self.cluster.restart(self.victim).await;
             let node = &mut self.cluster.nodes[self.victim];
             assert_readable(node, image.acknowledged.iter().copied()).await;

@@ -58,7 +58,7 @@ fn an_error_after_an_unquoted_key_shows_how_to_quote_it() {
     }
 }
 
-/// Each spelling of format 9, with the one of format 8 that means the same.
+/// Pairs of spellings that mean the same.
 const SPELLINGS: [(&str, &str); 14] = [
     ("alias == 'a'", "alias = 'a'"),
     ("quality<>1", "quality != 1"),
@@ -77,18 +77,14 @@ const SPELLINGS: [(&str, &str); 14] = [
 ];
 
 #[test]
-fn a_new_spelling_means_the_same_as_the_old_one_and_needs_format_9() {
+fn both_spellings_mean_the_same() {
     for (new, old) in SPELLINGS {
         let [one, other] = [new, old].map(|text| parse(text).unwrap());
-        assert_eq!(format!("{:?}", one.condition), format!("{:?}", other.condition));
-        assert!(one.needs_format_9 && !other.needs_format_9, "{new}");
-    }
-    for text in ["alias:'a'", "alias IN (1)"] {
-        assert!(parse(text).unwrap().needs_format_9, "{text}");
+        assert_eq!(format!("{one:?}"), format!("{other:?}"));
     }
     for text in ["properties.createTime = 'a == b or c'", "properties.in:*", "properties.größe=1"]
     {
-        assert!(!parse(text).unwrap().needs_format_9, "{text}");
+        parse(text).unwrap();
     }
 }
 
@@ -137,9 +133,7 @@ proptest! {
         let capitals = junction.to_uppercase();
         let old = Vec::from_iter(terms.iter().map(|((_, old), _)| *old));
         let old = parse(&old.join(&format!(" {capitals} "))).unwrap();
-        prop_assert_eq!(format!("{:?}", mixed.condition), format!("{:?}", old.condition));
-        let is_new = terms.iter().any(|term| term.1) || 1 < terms.len() && junction != capitals;
-        prop_assert_eq!(mixed.needs_format_9, is_new);
+        prop_assert_eq!(format!("{mixed:?}"), format!("{old:?}"));
     }
 
     #[test]

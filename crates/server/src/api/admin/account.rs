@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_3;
 use anchorhold_consensus::Host;
 use anchorhold_model::catalog::{
     AccessChange, AccountRecord, ApiKey, CatalogCommand, CatalogOutcome, CatalogState, ClassRecord,
@@ -156,12 +155,12 @@ async fn create(
     }
 }
 
-/// The wanted number, if a deleted account had it and the cluster knows `RecreateAccount`.
+/// The wanted number, if a deleted account had it.
 async fn reused_number(
     call: &Call,
     wanted: Option<AccountNumber>,
 ) -> Result<Option<AccountNumber>, Failure> {
-    let Some(number) = wanted.filter(|_| call.core.host.protocol().has_format(FORMAT_3)) else {
+    let Some(number) = wanted else {
         return Ok(None);
     };
     let was_used = |catalog: &CatalogState| catalog.deleted_accounts.contains_key(&number);

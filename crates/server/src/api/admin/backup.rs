@@ -9,15 +9,13 @@ mod restore;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_4;
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{AccountNumber, KeyRange};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::admin_v1::backup_service_server::BackupService;
 use anchorhold_proto::convert::{ReadLevel, ReadSpec, anchor_id_from_wire, range_from_wire};
-use anchorhold_proto::limits::BACKUP_FORMAT_2;
+use anchorhold_proto::limits::BACKUP_FORMAT_3;
 use anchorhold_proto::{Failure, FieldError, Reason, SessionToken, v1};
-use prost::Message as _;
 
 use super::catalog::no_account;
 use crate::api::middleware::audit_target::{self, copy};
@@ -70,29 +68,11 @@ async fn read_shard(
     request: wire::ReadShardRequest,
 ) -> Result<wire::ReadShardResponse, Failure> {
     check_epoch(&call.core.catalog(), request.cluster_epoch_min)?;
-    let may_be_restricted = BACKUP_FORMAT_2 <= request.format;
-    let page = read_page(&call, request).await?;
-    if may_be_restricted || !call.core.host.protocol().has_format(FORMAT_4) {
-        return Ok(page);
+    if request.format < BACKUP_FORMAT_3 {
+        let problem = "must be 3 or more, because an older backup format would lose audiences, \
+                       links, blocks and erasures: take the backup with release 0.8.0 or later";
+        return Err(FieldError::invalid("format", problem).into());
     }
-    let mut fits_format_1 = false;
-    call.core.offload.in_place(&mut || {
-        let decoded = wire::BackupAnchors::decode(page.anchors.clone());
-        let is_plain = |anchor: &v1::Anchor| anchor.audience.is_empty() && anchor.links.is_empty();
-        fits_format_1 = decoded.is_ok_and(|it| it.anchors.iter().all(is_plain));
-    });
-    if fits_format_1 {
-        return Ok(page);
-    }
-    let problem = "the account has audiences or links, which need backup format 2: take the backup \
-                   again, with release 0.3.0 or later";
-    Err(FieldError::invalid("format", problem).into())
-}
-
-async fn read_page(
-    call: &Call,
-    request: wire::ReadShardRequest,
-) -> Result<wire::ReadShardResponse, Failure> {
     if request.cursor.is_empty() {
         let range = range_from_wire(&v1::KeyRange { start: request.start, end: request.end })?;
         let account = range.start.account();
@@ -100,15 +80,12 @@ async fn read_page(
             return Err(FieldError::invalid("end", "must lie after `start`").into());
         }
         let after = request.after.map(changes::position_from_wire);
-        if after.is_some() {
-            changes::check_format(call)?;
-        }
-        catalog_serving(call, account).await?;
+        catalog_serving(&call, account).await?;
         let range = range.intersect(&KeyRange::of_account(account));
         return backup::open(&call.core, range, after, &call.deadline).await;
     }
     let Cursor { node, view, from, is_at_end } = cursor_from_wire(&request.cursor)?;
-    catalog_serving(call, from.account()).await?;
+    catalog_serving(&call, from.account()).await?;
     if is_at_end {
         // Everything was read. A view that is not closed here is closed when it has been idle.
         drop(

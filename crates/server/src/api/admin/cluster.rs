@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, PeerTimeout, Trouble};
+use anchorhold_consensus::{FORMAT_10, PeerTimeout, Trouble};
 use anchorhold_model::catalog::{AccessRole, CatalogState, NodeRecord, NodeState, Wish};
 use anchorhold_model::{AccountNumber, Key, KeyRange, NodeId, ShardId};
 use anchorhold_proto::admin_v1 as wire;
@@ -12,11 +12,7 @@ use anchorhold_proto::convert::{
     Scope, access_role_to_wire, duration_to_wire, epoch_to_wire, key_from_wire, range_to_wire,
     role_to_wire, time_to_wire,
 };
-use anchorhold_proto::limits::page_size;
-use anchorhold_proto::limits::{
-    FEATURE_FORMAT_4, FEATURE_FORMAT_5, FEATURE_FORMAT_6, FEATURE_FORMAT_7, FEATURE_FORMAT_8,
-    FEATURE_FORMAT_9, FEATURE_FORMAT_10, FEATURE_JPEG,
-};
+use anchorhold_proto::limits::{FEATURE_FORMAT_9, FEATURE_FORMAT_10, FEATURE_JPEG, page_size};
 use anchorhold_proto::text::uuid_text;
 use anchorhold_proto::v1::{TokenScope, token_scope};
 use anchorhold_proto::{Failure, PageToken, QueryHash, Reason, v1};
@@ -494,17 +490,14 @@ async fn compare_replicas(
     })
 }
 
+/// The features that every cluster has.
+const FEATURES: [&str; 6] =
+    ["format-4", "format-5", "format-6", "format-7", "format-8", FEATURE_FORMAT_9];
+
 fn server_info(call: &Call) -> wire::GetServerInfoResponse {
     let core = &call.core;
-    let protocol = core.host.protocol();
-    let features = [
-        protocol.has_format(FORMAT_4).then_some(FEATURE_FORMAT_4),
-        protocol.has_format(anchorhold_consensus::FORMAT_5).then_some(FEATURE_FORMAT_5),
-        protocol.has_format(anchorhold_consensus::FORMAT_6).then_some(FEATURE_FORMAT_6),
-        protocol.has_format(anchorhold_consensus::FORMAT_7).then_some(FEATURE_FORMAT_7),
-        protocol.has_format(anchorhold_consensus::FORMAT_8).then_some(FEATURE_FORMAT_8),
-        protocol.has_format(anchorhold_consensus::FORMAT_9).then_some(FEATURE_FORMAT_9),
-        protocol.has_format(anchorhold_consensus::FORMAT_10).then_some(FEATURE_FORMAT_10),
+    let optional = [
+        core.host.protocol().has_format(FORMAT_10).then_some(FEATURE_FORMAT_10),
         core.current_limits().accept_pixels.then_some(FEATURE_JPEG),
     ];
     wire::GetServerInfoResponse {
@@ -512,7 +505,11 @@ fn server_info(call: &Call) -> wire::GetServerInfoResponse {
         cluster_id: uuid_text(core.host.identity().cluster_id),
         version: crate::VERSION.to_owned(),
         api_versions: API_VERSIONS.map(str::to_owned).to_vec(),
-        features: features.into_iter().flatten().map(str::to_owned).collect(),
+        features: FEATURES
+            .into_iter()
+            .chain(optional.into_iter().flatten())
+            .map(str::to_owned)
+            .collect(),
         region: core.place.region.clone(),
         zone: core.place.zone.clone(),
         start_time: Some(time_to_wire(core.started)),

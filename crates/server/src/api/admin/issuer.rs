@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4, FORMAT_5, FORMAT_7};
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{AccessChange, AccessRole, AccountAccess, CatalogCommand, Issuer};
 use anchorhold_proto::convert::{access_role_from_wire, access_role_to_wire, request_id_from_wire};
@@ -10,7 +9,6 @@ use anchorhold_proto::{Failure, FieldError, admin_v1 as wire};
 
 use super::catalog;
 use super::cluster::count;
-use super::finalize::require_finalized;
 use crate::api::middleware::Call;
 use crate::token::check_url;
 use crate::token::key_sets::KeySets;
@@ -42,14 +40,13 @@ pub(super) async fn set(
             "set only one of `issuer`, `own_issuer` and `known_ids_issuer`",
         )),
     }?;
-    if !has_bound_token_rule && call.core.host.protocol().has_format(FORMAT_7) {
+    if !has_bound_token_rule {
         // A trusted issuer keeps its rule, so a script that predates the rule locks nobody out.
         call.core.catch_up_with_catalog(&call.deadline).await?;
         let catalog = call.core.catalog();
         let known = catalog.issuer(&issuer.url, &issuer.audience);
         issuer.reject_bound_tokens = known.is_none_or(|(_, known)| known.reject_bound_tokens);
     }
-    check_format(&call, &issuer)?;
     let reject_bound_tokens = issuer.reject_bound_tokens;
     let change = AccessChange::SetIssuer(issuer.clone());
     propose(&call, request.account, &request.request_id, change).await?;
@@ -96,23 +93,6 @@ async fn propose(
     let command =
         CatalogCommand::ChangeAccess { request_id, account: AccountNumber(account), change };
     catalog::propose(call, command).await.map(drop)
-}
-
-/// Refuses an issuer that the previous release cannot read, until the upgrade is finalized.
-pub(super) fn check_format(call: &Call, issuer: &Issuer) -> Result<(), Failure> {
-    if issuer.reject_bound_tokens {
-        require_finalized(&call.core, FORMAT_7, "Issuers with --reject-bound-tokens")?;
-    }
-    if issuer.known_ids {
-        require_finalized(&call.core, FORMAT_5, "Issuers with --known-ids")?;
-    }
-    if issuer.groups_claim.is_some() {
-        require_finalized(&call.core, FORMAT_4, "Issuers with --groups-claim")?;
-    }
-    if !issuer.role_map.is_empty() {
-        require_finalized(&call.core, FORMAT_3, "Issuers with --role-map")?;
-    }
-    if issuer.own { require_finalized(&call.core, FORMAT_3, "Issuers with --own") } else { Ok(()) }
 }
 
 pub(super) fn known_ids_from_wire(given: wire::KnownIdsIssuer) -> Result<Issuer, FieldError> {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::FORMAT_4;
 use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogState, Operator, OperatorRecord, Reason as Why,
     SchedulerRecord, Step, Wish,
@@ -21,7 +20,7 @@ use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
 use super::catalog::propose;
 use super::cluster::node_state;
-use super::{findings, require_finalized};
+use super::findings;
 use crate::api::middleware::audit_target::{self, copy};
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
@@ -136,7 +135,6 @@ async fn decommission_node(
     call.core.catch_up_with_catalog(&call.deadline).await?;
     let catalog = call.core.catalog();
     if request.force && lost_nodes::find(&catalog, &call.core.host.failovers()).contains(&node_id) {
-        require_finalized(&call.core, FORMAT_4, "The decommission of a lost node")?;
         propose(&call, CatalogCommand::ForgetNode { node_id }).await?;
         return Ok(wire::DecommissionNodeResponse {});
     }

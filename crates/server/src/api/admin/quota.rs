@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{CatalogCommand, CatalogState, Quota};
 use anchorhold_proto::admin_v1 as wire;
@@ -10,7 +9,6 @@ use anchorhold_proto::convert::request_id_from_wire;
 use anchorhold_proto::{Failure, FieldError};
 
 use super::catalog::{applied_everywhere, no_account, propose};
-use super::finalize::require_finalized;
 use crate::api::middleware::Call;
 use crate::coordinator::quota::read_usage;
 use crate::scheduler::usage::{self, Reported};
@@ -63,19 +61,10 @@ async fn change(
     limits: Option<Quota>,
 ) -> Result<(), Failure> {
     let request_id = Some(call.request_id(request_id_from_wire(request_id)?));
-    check_format(call, &limits.unwrap_or_default())?;
     let account = AccountNumber(account);
     propose(call, CatalogCommand::SetQuota { request_id, account, limits }).await?;
     applied_everywhere(call).await;
     Ok(())
-}
-
-/// Refuses a quota that a node may not know, until the upgrade is finalized.
-pub(super) fn check_format(call: &Call, quota: &Quota) -> Result<(), Failure> {
-    match quota.limits_creators() {
-        true => require_finalized(&call.core, FORMAT_4, "Limits for each creator"),
-        false => require_finalized(&call.core, FORMAT_3, "Quotas"),
-    }
 }
 
 pub(super) fn from_wire(quota: wire::Quota) -> Result<Quota, FieldError> {

@@ -7,7 +7,6 @@ mod checks;
 mod failover;
 pub(super) mod status;
 
-use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::Stamp;
 use anchorhold_model::catalog::{self, CatalogCommand, CatalogOutcome, CatalogState, RegionChange};
 use anchorhold_proto::admin_v1 as wire;
@@ -63,7 +62,6 @@ async fn unset(
     request: wire::UnsetRegionRequest,
 ) -> Result<wire::UnsetRegionResponse, Failure> {
     check_names(&call, &[("region", &request.region)]).await?;
-    super::finalize::require_finalized(&call.core, FORMAT_3, "`region unset`")?;
     change(&call, &request.region, RegionChange::Unset).await?;
     Ok(wire::UnsetRegionResponse {})
 }

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::FORMAT_4;
 use anchorhold_model::{
     AccountNumber, Alias, Anchor, AnchorId, FeatureMap, Key, MapQuality, OperationId, Outcome,
-    Rejection, RequestId, Write, edit,
+    Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
     AnchorDraft, EITHER_KEY_PREFIX, ReadSpec, alias_from_wire, anchor_id_from_wire,
@@ -21,7 +20,6 @@ use super::batch_delete::batch_delete;
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
 use super::{confinement, feature_map, listing, quota, visibility};
-use crate::api::admin::require_finalized;
 use crate::api::middleware::audit_delete::Deletes;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door, response_limit};
@@ -141,11 +139,10 @@ impl NewAnchor {
         Ok(Self { draft, id: None, alias, map: None })
     }
 
-    /// Refuses what the caller may not create, or a node may not know yet. Sets the creator.
+    /// Refuses what the caller may not create. Sets the creator.
     pub(super) fn allowed(mut self, call: &Call) -> Result<Self, Failure> {
         confinement::check_pose(call, &self.draft.pose)?;
         self.draft.creator = confinement::creator(call, &self.draft, self.id.is_some())?;
-        check_format(call, !self.draft.audience.is_empty(), !self.draft.links.is_empty())?;
         confinement::check_alias(call, self.alias.as_ref()).map(|()| self)
     }
 
@@ -158,15 +155,6 @@ impl NewAnchor {
                 Write::CreateMapped { anchor, map }
             }
         }
-    }
-}
-
-/// Refuses to store an audience or links while a node may not know them.
-fn check_format(call: &Call, sets_audience: bool, sets_links: bool) -> Result<(), Failure> {
-    match (sets_audience, sets_links) {
-        (true, _) => require_finalized(&call.core, FORMAT_4, "Audiences"),
-        (false, true) => require_finalized(&call.core, FORMAT_4, "Links"),
-        (false, false) => Ok(()),
     }
 }
 
@@ -348,8 +336,6 @@ pub(super) async fn update(
     let name = names::stand_in(call.account()?, "anchor.id", &mut anchor.id)?;
     let either_keys = expand_either_keys(request.update_mask.as_mut());
     let update = anchor_update_from_wire(request)?;
-    let edits = &update.edits;
-    check_format(&call, edit::audience(edits).is_some(), edit::links(edits).is_some())?;
     let (id, _) = names::resolve_name(&call, name, Purpose::Write(update.request_id)).await?;
     let (patch, if_version) = (Box::new(update.patch), update.if_version);
     let write = match update.edits {

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_4, FORMAT_6};
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::{
     AccessChange, BLOCKS_MAX, CatalogCommand, ERASURES_MAX, OPERATIONS_MAX, SubjectHash,
@@ -16,7 +15,6 @@ use anchorhold_proto::text::{array_from_hex, to_hex};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
 use crate::api::admin::catalog::{applied_everywhere, propose};
-use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
 use crate::shard::millis;
 use crate::token::SUBJECT_BYTES_MAX;
@@ -52,7 +50,6 @@ async fn block(
     let duration = duration
         .filter(|duration| *duration <= DURATION_MAX)
         .ok_or_else(|| FieldError::invalid("duration", "must be from 0 to 365 days"))?;
-    require_finalized(&call.core, FORMAT_4, "Blocks of subjects")?;
     // An account must not fill the catalog's memory of request ids, which administrators need.
     let request_id =
         request_id.filter(|_| call.core.catalog().operations.len() < OPERATIONS_MAX / 2);
@@ -85,10 +82,8 @@ pub(super) async fn block_erased(
     name: &str,
 ) -> Result<v1::BlockSubjectResponse, Failure> {
     let request = v1::BlockSubjectRequest { subject: name.to_owned(), ..Default::default() };
-    // A node of release 0.4.0 would put more blocks into a backup than a restore accepts.
-    let may_exceed = call.core.host.protocol().has_format(FORMAT_6);
     match block(call, request).await {
-        Err(failure) if failure.reason == Reason::QuotaExceeded && may_exceed => {}
+        Err(failure) if failure.reason == Reason::QuotaExceeded => {}
         result => return result,
     }
     let (account, subject, catalog) = (call.account()?, subject_hash(name), call.core.catalog());

@@ -3,10 +3,8 @@
 //!
 //! Searches carry the scope to the shards in their filter, so that limits, pages and neighbors count
 //! only what the token may see. A write by id reads the anchor first, and carries a [`Guard`] that the
-//! shard checks again when it applies the write. Guards need format 3: until the cluster is finalized, a
-//! write can reach an anchor that another write moves at the same moment.
+//! shard checks again when it applies the write.
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4};
 use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
 use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
@@ -78,15 +76,11 @@ fn confining_guard(call: &Call) -> Option<Guard> {
     if is_confined { guard(call) } else { None }
 }
 
-/// A change as it is proposed: under the caller's guard, as far as all nodes can apply one.
+/// A change as it is proposed: under the caller's guard.
 pub(super) fn guarded(call: &Call, id: AnchorId, write: Write) -> Write {
-    let protocol = call.core.host.protocol();
     match guard(call) {
-        Some(guard) if protocol.has_format(FORMAT_4) => write.guarded(id, guard),
-        Some(guard) if protocol.has_format(FORMAT_3) => {
-            write.guarded(id, Guard { viewer: Viewer::default(), ..guard })
-        }
-        Some(_) | None => write,
+        Some(guard) => write.guarded(id, guard),
+        None => write,
     }
 }
 

@@ -12,7 +12,6 @@ mod copy;
 
 use std::sync::Arc;
 
-use anchorhold_consensus::{FORMAT_5, FORMAT_6};
 use anchorhold_model::catalog::{
     AccessChange, CatalogCommand, Erasure, SubjectHash, earlier_erasure_key,
 };
@@ -27,7 +26,6 @@ use self::copy::ErasedShard;
 use super::anchor::lost;
 use super::block::{DURATION_DEFAULT, block_erased, checked_hash};
 use crate::api::admin::catalog::{applied_everywhere, propose};
-use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
 use crate::api::middleware::audit_delete::Deletes;
 use crate::coordinator::RoutedWrite;
@@ -49,11 +47,8 @@ pub(super) async fn erase_subject(
 ) -> Result<v1::EraseSubjectResponse, Failure> {
     let (subject, keys) = (checked_hash(&request.subject)?, KeyRange::of_account(call.account()?));
     request_id_from_wire(&request.request_id)?;
-    require_finalized(&call.core, FORMAT_5, "EraseSubject")?;
     let until = call.core.deadline(call.deadline.remaining() / 2);
-    if call.core.host.protocol().has_format(FORMAT_6) {
-        keep_earlier_erasure(&call, &request.subject).await?;
-    }
+    keep_earlier_erasure(&call, &request.subject).await?;
     let block_expire_time = block_erased(&call, &request.subject).await?.expire_time;
     record(&call, subject, Erasure { time: call.core.host.common_wall(), is_forgotten: false })
         .await?;
@@ -120,7 +115,6 @@ pub(super) async fn forget_erasure(
 ) -> Result<v1::ForgetErasureResponse, Failure> {
     let subject = checked_hash(&request.subject)?;
     request_id_from_wire(&request.request_id)?;
-    require_finalized(&call.core, FORMAT_5, "ForgetErasure")?;
     call.core.catch_up_with_catalog(&call.deadline).await?;
     // Also without a record here: a backup may have one.
     record(&call, subject, Erasure { time: call.core.host.common_wall(), is_forgotten: true })

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::{FORMAT_4, FORMAT_5};
 use anchorhold_device::convert::MapParts;
-use anchorhold_localization::FeatureKind;
 use anchorhold_model::{FeatureMap, MapQuality, Write};
 use anchorhold_proto::convert::{
     AnchorRef, feature_map_from_wire, feature_map_to_wire, read_from_wire, request_id_from_wire,
@@ -16,7 +14,6 @@ use super::anchor::{change_one, not_found};
 use super::confinement;
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
-use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
 use crate::limits::OVERLOAD_PAUSE;
 
@@ -36,13 +33,9 @@ pub(super) async fn set(
     call.core
         .offload
         .in_place(&mut || map = feature_map_from_wire(wire.take()).and_then(check_content));
-    let (map, first_kind) = map?;
-    // Release 0.2.0 skips a second part, but cannot use a map that begins with this kind.
-    if first_kind == Some(FeatureKind::AlikedT16) {
-        require_finalized(&call.core, FORMAT_4, "A map of ALIKED landmarks alone")?;
-    }
+    let map = map?;
     let (id, _) = names::resolve_name(&call, name, Purpose::Write(request_id)).await?;
-    let write = if 0 < quality.landmarks && call.core.host.protocol().has_format(FORMAT_5) {
+    let write = if 0 < quality.landmarks {
         Write::SetHostedMap { id, map, quality, if_version }
     } else {
         Write::SetFeatureMap { id, map: Some(map), if_version }
@@ -56,14 +49,12 @@ pub(super) async fn set(
     })
 }
 
-/// A map of our own format must be usable; others are opaque. Also returns the kind of its first part.
-fn check_content(map: FeatureMap) -> Result<(FeatureMap, Option<FeatureKind>), FieldError> {
-    if map.summary().format != LANDMARK_MAP_FORMAT {
-        return Ok((map, None));
-    }
-    let parts =
+/// A map of our own format must be usable; others are opaque.
+fn check_content(map: FeatureMap) -> Result<FeatureMap, FieldError> {
+    if map.summary().format == LANDMARK_MAP_FORMAT {
         MapParts::from_wire(map.content()).map_err(|error| error.within("feature_map.content"))?;
-    Ok((map, Some(parts.first.feature_kind())))
+    }
+    Ok(map)
 }
 
 pub(super) async fn get(

@@ -1,6 +1,5 @@
 //! `LocalizationService.HostAnchor`: builds or checks a map, and creates an anchor with it in one write.
 
-use anchorhold_consensus::{FORMAT_4, FORMAT_5};
 use anchorhold_device::convert::{MapParts, kind_to_wire};
 use anchorhold_model::{AnchorId, FeatureMap, MapQuality};
 use anchorhold_proto::convert::{
@@ -15,7 +14,6 @@ use super::anchor::{NewAnchor, create_all, lost};
 use super::build_map::build;
 use super::confinement;
 use super::reply::{serving, session_token};
-use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
 use crate::coordinator::Contributions;
 
@@ -31,7 +29,6 @@ pub(super) async fn host_anchor(
         feature_map,
         view_arc_deg,
     } = request;
-    require_finalized(&call.core, FORMAT_4, "HostAnchor")?;
     let request_id = call.request_id(request_id_from_wire(&request_id)?);
     let mut pose = anchor.as_ref().and_then(|anchor| anchor.pose).unwrap_or_default();
     // Before seconds of work.
@@ -101,7 +98,6 @@ fn check_given(
     given: v1::FeatureMap,
     view_arc_deg: u32,
 ) -> Result<(FeatureMap, v1::MapSummary), Failure> {
-    require_finalized(&call.core, FORMAT_5, "HostAnchor with `feature_map`")?;
     if !build.frames.is_empty() || build.tracking_from_anchor.is_some() {
         let problem = "must not be set together with `frames` or `tracking_from_anchor`";
         return Err(FieldError::invalid("feature_map", problem).into());

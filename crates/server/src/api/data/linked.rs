@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anchorhold_consensus::FORMAT_6;
 use anchorhold_device::links::{place, resolved};
 use anchorhold_index::radio_terms::link_term;
 use anchorhold_model::link::SOURCES_RADIUS_M;
@@ -28,9 +27,8 @@ use crate::coordinator::radio::RadioSearch;
 const DIGEST_ANCHORS_MIN: usize = 16;
 
 /// Gives a page of linked anchors its digest, and leaves the anchors out if the caller has that one.
-pub(super) fn add_digest(call: &Call, known: Option<&str>, page: &mut v1::ListAnchorsResponse) {
-    // The caller may send it to any node, and one of 0.4.0 refuses the field in JSON.
-    if page.anchors.len() < DIGEST_ANCHORS_MIN || !call.core.host.protocol().has_format(FORMAT_6) {
+pub(super) fn add_digest(known: Option<&str>, page: &mut v1::ListAnchorsResponse) {
+    if page.anchors.len() < DIGEST_ANCHORS_MIN {
         return;
     }
     let mut hasher = Sha256::new();

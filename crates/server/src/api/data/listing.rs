@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::FORMAT_8;
 use anchorhold_model::{Anchor, Key};
 use anchorhold_proto::convert::{ListSpec, anchor_into_wire, count_from_wire, list_from_wire};
 use anchorhold_proto::{Failure, PageToken, QueryHash, v1};
 
 use super::reply::{serving, session_token_of_read};
 use super::{confinement, linked};
-use crate::api::admin::require_finalized;
 use crate::api::middleware::{Call, response_limit};
 use crate::coordinator::{self, Contributions, PageQuery, ordered, scoped_page};
 
@@ -26,7 +24,6 @@ pub(super) async fn list(
     let (anchors, token, contributions) = match order {
         None => page_by_id(&call, &mut query, is_confined, hash).await?,
         Some(order) => {
-            require_finalized(&call.core, FORMAT_8, "`order_by`")?;
             let page =
                 ordered::page(&call.core, &query, order, is_confined, &call.deadline).await?;
             let token = page.next.map(|next| next.encode(hash));
@@ -51,7 +48,7 @@ pub(super) async fn list(
         sort_key.map_or_else(|| token_after(key, hash), |it| it.encode(hash))
     };
     if query.filter.linked_to.is_some() {
-        linked::add_digest(&call, known_digest.as_deref(), &mut response);
+        linked::add_digest(known_digest.as_deref(), &mut response);
     }
     Ok(response)
 }
@@ -60,7 +57,6 @@ pub(super) async fn count(
     call: Call,
     request: v1::CountAnchorsRequest,
 ) -> Result<v1::CountAnchorsResponse, Failure> {
-    require_finalized(&call.core, FORMAT_8, "CountAnchors")?;
     let (spec, grouping) = count_from_wire(call.account()?.0, request)?;
     let hash = spec.query;
     let query = confined_query(&call, spec)?;
@@ -77,7 +73,7 @@ pub(super) async fn count(
 /// Limits a listing to what the caller may see.
 fn confined_query(call: &Call, mut spec: ListSpec) -> Result<PageQuery, Failure> {
     confinement::check_region(call, spec.space, spec.region.as_ref())?;
-    call.confine(&mut spec.filter)?;
+    call.confine(&mut spec.filter);
     Ok(PageQuery {
         account: call.account()?,
         space: spec.space,

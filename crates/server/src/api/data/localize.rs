@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::{FORMAT_4, FORMAT_6};
 use anchorhold_device::convert::observation_from_wire;
 use anchorhold_device::evidence::Evidence;
 use anchorhold_device::jpeg;
@@ -19,8 +18,7 @@ use super::host_anchor::host_anchor;
 use super::linked::add_linked;
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
-use super::{confinement, locate, resolve_record};
-use crate::api::admin::require_finalized;
+use super::{confinement, resolve_record};
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
 use crate::auth::own;
@@ -81,8 +79,8 @@ async fn search(
     let field = |item| format!("skip_ids[{item}]");
     let mut skipped_names = Replaced::within(account, &mut request.skip_ids, field)?;
     let mut spec = localize_from_wire(request)?;
-    call.confine(&mut spec.filter)?;
-    call.confine(&mut spec.linked_filter)?;
+    call.confine(&mut spec.filter);
+    call.confine(&mut spec.linked_filter);
     check_prior(call, &spec.prior)?;
     let tracking_from_camera = spec.observation.tracking_from_camera.map(transform_from_wire);
     let observation = for_shards(call, spec.observation).await?;
@@ -93,8 +91,7 @@ async fn search(
         ids.dedup();
     }
     skipped_names.resolve(call, &mut spec.skipped, &spec.read).await?;
-    let time_s = spec.time_s.filter(|_| call.core.host.protocol().has_format(FORMAT_6));
-    let evidence = time_s.map(|time_s| Evidence::decode(time_s, &spec.evidence));
+    let evidence = spec.time_s.map(|time_s| Evidence::decode(time_s, &spec.evidence));
     let localization = Localization {
         core: &call.core,
         account,
@@ -118,7 +115,7 @@ async fn search(
     call.charge_not_found(response.misses.iter().filter(is_not_found).count());
     response.misses.iter_mut().for_each(|miss| replaced.restore(&mut miss.anchor_id));
     response.anchors.iter_mut().for_each(|it| finish(it, tracking_from_camera, spec.omit_inliers));
-    if spec.include_linked && call.core.host.protocol().has_format(FORMAT_4) {
+    if spec.include_linked {
         let linked = add_linked(call, (&spec.linked_filter, &spec.read), &mut response);
         contributions.merge(&Box::pin(linked).await?);
     }
@@ -138,7 +135,7 @@ fn check_prior(call: &Call, prior: &Prior) -> Result<(), Failure> {
     match prior {
         Prior::Anchors(ids) => ids.iter().try_for_each(|id| own(account, *id).map(drop))?,
         Prior::Position(near) => confinement::check_near(call, near)?,
-        Prior::Radio(_) => locate::check_radio(call)?,
+        Prior::Radio(_) => {}
     }
     Ok(())
 }
@@ -161,13 +158,8 @@ async fn for_shards(
         Ok(camera) => camera,
         Err(fault) => return Ok(Err(fault)),
     };
-    if observation.descriptor_kind() == v1::DescriptorKind::AlikedT16 {
-        require_finalized(core, FORMAT_4, "ALIKED keypoints")?;
-    }
-    // A node of 0.2.0 refuses their features.
-    let may_try_aliked = core.localizer.has_aliked() && core.host.protocol().has_format(FORMAT_4);
     let is_blank = is_blank(&observation.pixels);
-    let image = (may_try_aliked && !is_blank && !observation.pixels.is_empty())
+    let image = (core.localizer.has_aliked() && !is_blank && !observation.pixels.is_empty())
         .then(|| observation.clone());
     if !observation.pixels.is_empty() {
         let done =

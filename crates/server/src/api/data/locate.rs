@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardId, cover};
 use anchorhold_proto::convert::{
     Criterion, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, anchor_into_wire,
@@ -17,7 +16,6 @@ use super::anchor::read_one;
 use super::confinement;
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
-use crate::api::admin::require_finalized;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door, response_limit};
 use crate::auth::own;
@@ -73,7 +71,7 @@ pub(super) async fn locate(
         Criterion::Near(_) | Criterion::Region(_) | Criterion::Radio(_) => &mut [],
     };
     replaced.resolve(&call, named, &spec.read).await?;
-    call.confine(&mut spec.filter)?;
+    call.confine(&mut spec.filter);
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());
     let mut located = match spec.criterion.clone() {
         Criterion::Ids(ids) => by_ids(&call, account, ids, &spec).await?,
@@ -245,18 +243,12 @@ async fn by_region(
     }
 }
 
-/// Refuses a search by radio ids while a node may not understand it.
-pub(super) fn check_radio(call: &Call) -> Result<(), Failure> {
-    require_finalized(&call.core, FORMAT_3, "a search by radio ids")
-}
-
 async fn by_radio(
     call: &Call,
     account: AccountNumber,
     ids: &BTreeSet<String>,
     spec: &LocateSpec,
 ) -> Result<Located, Failure> {
-    check_radio(call)?;
     // One more than asked for tells whether there are more.
     let (filter, read, limit) = (&spec.filter, &spec.read, spec.limit + 1);
     let search = RadioSearch { account, ids, filter, limit, read };

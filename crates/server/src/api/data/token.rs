@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::{FORMAT_3, FORMAT_4, FORMAT_5};
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::{AccessChange, AccessRole, CatalogCommand};
 use anchorhold_proto::convert::{Scope, access_role_from_wire, groups_from_wire, time_to_wire};
@@ -14,7 +13,6 @@ use tonic::{Request, Response, Status};
 
 use super::{block, erase};
 use crate::api::admin::catalog;
-use crate::api::admin::finalize::require_finalized;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door, audit_target};
 use crate::auth::{check_unblocked, effective_role};
@@ -83,13 +81,6 @@ async fn create(
             let message = "a token that may delete its own anchors needs a key with the role owner";
             return Err(Failure::new(Reason::PermissionDenied, message));
         }
-        require_finalized(&call.core, FORMAT_3, "Tokens with --own")?;
-    }
-    if terms.known_ids || !terms.groups.is_empty() {
-        require_finalized(&call.core, FORMAT_4, "Tokens with --group or --known-ids")?;
-    }
-    if terms.maps {
-        require_finalized(&call.core, FORMAT_5, "Tokens with --maps")?;
     }
     let catalog = call.core.catalog();
     check_unblocked(&catalog, (account, &terms.subject), call.core.host.corrected_wall())?;

@@ -7,14 +7,11 @@
 
 use std::sync::Arc;
 
-use anchorhold_consensus::{FORMAT_4, FORMAT_8, FORMAT_9};
 use anchorhold_model::{Anchor, AnchorId, Key};
 use anchorhold_proto::convert::{FilterSpec, ReadSpec, read_from_wire};
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
-use anchorhold_proto::query::Expression;
 use anchorhold_proto::{Failure, Reason};
 
-use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
 use crate::coordinator::Contributions;
 
@@ -33,25 +30,8 @@ impl Call {
     }
 
     /// Limits a client's filter to the scope of the caller's token, and to the anchors that it sees.
-    ///
-    /// # Errors
-    /// NOT_FINALIZED if a node may not know one of its conditions.
-    pub(super) fn confine(&self, filter: &mut FilterSpec) -> Result<(), Failure> {
-        if filter.creator.is_some() {
-            require_finalized(&self.core, FORMAT_4, "The filter by creator")?;
-        }
-        if filter.linked_to.is_some() {
-            require_finalized(&self.core, FORMAT_4, "The filter by link")?;
-        }
-        if filter.expression.is_some() {
-            require_finalized(&self.core, FORMAT_8, "A filter's expression")?;
-        }
-        // Peers get the text, which a node of 0.7.0 could not decode.
-        if filter.expression.as_ref().is_some_and(Expression::needs_format_9) {
-            require_finalized(&self.core, FORMAT_9, "This expression's syntax")?;
-        }
+    pub(super) fn confine(&self, filter: &mut FilterSpec) {
         (filter.scope, filter.viewer) = (self.caller.scope(), self.caller.viewer().cloned());
-        Ok(())
     }
 
     /// Makes guessing ids slow for a token for known ids: each that is not found counts as a call.

@@ -173,9 +173,7 @@ where
                 // Inside the guard, which must count the bytes that are really sent.
                 let (unsent, holder) = (Arc::clone(&door.core.limiters.unsent), holder.clone());
                 let hold = move |bytes| response_budget::hold(&unsent, &holder, bytes);
-                let core = Arc::clone(&door.core);
-                let format = move || core.host.protocol().format();
-                answer = answer.map(|body| json.response(body, received, hold, format));
+                answer = answer.map(|body| json.response(body, received, hold));
             }
             Ok(answer.map(|body| Recipient { door, attempt, holder, authorization }.guard(body)))
         });

@@ -6,7 +6,6 @@
 //!
 //! Source: <https://connectrpc.com/docs/protocol>.
 
-mod added_fields;
 mod error;
 mod get;
 mod json;

@@ -7,9 +7,6 @@ use tonic::metadata::MetadataMap;
 use crate::auth::policy::{Fenced, Rule};
 use crate::core::Core;
 
-/// How the user agent of release 0.2.0's commands begins. Later releases put their own name first.
-const USER_AGENT_0_2: &str = "tonic/0.14.";
-
 /// Refuses a call at a fenced node, unless its rule says otherwise.
 pub(super) fn check(core: &Core, rule: Rule, metadata: &MetadataMap) -> Result<(), Failure> {
     if !core.host.is_fenced() || is_answered(rule, metadata) {
@@ -21,14 +18,9 @@ pub(super) fn check(core: &Core, rule: Rule, metadata: &MetadataMap) -> Result<(
 }
 
 fn is_answered(rule: Rule, metadata: &MetadataMap) -> bool {
-    let header = |name: &str| metadata.get(name).and_then(|value| value.to_str().ok());
-    let is_salvage = header(HEADER_SALVAGE) == Some("true");
     match rule.fenced {
         Fenced::Refuses => false,
-        Fenced::Salvages => is_salvage,
-        Fenced::Exports => {
-            is_salvage || header("user-agent").is_some_and(|it| it.starts_with(USER_AGENT_0_2))
-        }
+        Fenced::Salvages => metadata.get(HEADER_SALVAGE).is_some_and(|value| value == "true"),
         Fenced::Answers => true,
     }
 }

@@ -163,7 +163,7 @@ impl<'a> Repair<'a> {
     }
 
     /// Stores an anchor again without its alias, unless it has changed. A restore is the one write that
-    /// can do this, and the previous release knows it too.
+    /// can do this.
     async fn take_alias(&mut self, seen: &Anchor) -> Result<(), Failure> {
         let Aliases { core, deadline, .. } = self.aliases;
         let (found, _) = core.feature_map(seen.id, &linearizable(), deadline).await?;

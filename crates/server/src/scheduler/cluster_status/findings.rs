@@ -12,8 +12,8 @@ use anchorhold_proto::convert::time_to_wire;
 use super::{Availability, Health, ShardSurvey, Shortfall, Survey, VOTERS};
 use crate::core::quorum::{QuorumLoss, REMEDY, name_shards};
 use crate::report::finding::{
-    self, Code, Finding, Severity, Subject, from_sentences, is_problem, notice, on_nodes,
-    on_region, on_shards, problem,
+    self, Code, Finding, Severity, Subject, is_problem, notice, on_nodes, on_region, on_shards,
+    problem,
 };
 use crate::report::{NodeReport, ReplicaReport};
 use crate::scheduler::lost_nodes::Size;
@@ -118,7 +118,6 @@ impl Survey {
                 ),
                 _ => "If this lasts, see `anchorhold plan explain`".to_owned(),
             };
-            // The commands of release 0.6.0 look for the first words.
             let message =
                 format!("not replicated: anchors of {accounts} are on a single disk. {cause}");
             notice(Code::Unreplicated, on_region(region), message)
@@ -310,7 +309,7 @@ fn ordered_absence(node: &NodeRecord) -> Option<Finding> {
 
 /// What a node says of its disk, clock, certificates and replicas.
 fn of_report(report: &NodeReport) -> Vec<Finding> {
-    let NodeReport { node, sentences, findings, .. } = report;
+    let NodeReport { node, findings, .. } = report;
     let (subject, mut found) = (|| on_nodes(&[*node]), Vec::new());
     for damage in &report.damage {
         let message = format!("node {node} has damaged data: {damage}");
@@ -331,8 +330,7 @@ fn of_report(report: &NodeReport) -> Vec<Finding> {
         };
         found.push(problem(code, subject(), describe(report, *trouble)));
     }
-    let decoded = from_sentences(&sentences.problems, &sentences.notices);
-    for mut finding in findings.iter().cloned().chain(decoded) {
+    for mut finding in findings.iter().cloned() {
         finding.subject.get_or_insert_default().node_ids = vec![node.0];
         finding.message = format!("node {node}: {}", finding.message);
         found.push(finding);

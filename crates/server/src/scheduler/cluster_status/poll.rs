@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use anchorhold_consensus::{FORMAT_4, PeerTimeout, node_of_catalog_replica};
+use anchorhold_consensus::{PeerTimeout, node_of_catalog_replica};
 use anchorhold_model::catalog::{
     CatalogState, ClassKind, ClassRecord, DEFAULT_CLASS, NodeRecord, NodeState,
 };
@@ -155,13 +155,8 @@ impl Poll {
     /// The reports of the other nodes, and this node's own.
     pub(super) fn new(core: &Core, catalog: Arc<CatalogState>, others: Vec<NodeReport>) -> Self {
         let reports = others.into_iter().chain([core.report()]);
-        let mut lost_nodes = lost_nodes::find(&catalog, &core.host.failovers());
-        if !core.host.protocol().has_format(FORMAT_4) {
-            // Their loss cannot be accepted yet, and an upgrade waits for a healthy cluster.
-            lost_nodes.clear();
-        }
         Self {
-            lost_nodes,
+            lost_nodes: lost_nodes::find(&catalog, &core.host.failovers()),
             catalog,
             reports: reports.map(|report| (report.node, report)).collect(),
             catalog_voters: core.host.catalog_voters(),

@@ -7,7 +7,7 @@ use anchorhold_model::catalog::{
 use anchorhold_model::{Key, KeyRange, ReplicaId, ReplicaRole, ShardDescriptor, Timestamp};
 
 use super::*;
-use crate::report::finding::{Code, Finding, to_sentences};
+use crate::report::finding::{Code, Finding, Subject, notice, problem, to_sentences};
 use crate::report::{NodeReport, ReplicaReport, Seen};
 
 impl std::ops::DerefMut for Survey {
@@ -343,10 +343,12 @@ fn under_replicated_shards_share_a_line_that_names_the_missing_voter() {
 #[test]
 fn a_warning_about_tls_is_a_notice_and_a_problem_with_it_degrades() {
     let mut found = survey(&[1, 2, 3]);
-    found.reports.get_mut(&NodeId(2)).unwrap().sentences.notices.push("soon".to_owned());
+    let soon = notice(Code::Other, Subject::default(), "soon".to_owned());
+    found.reports.get_mut(&NodeId(2)).unwrap().findings.push(soon);
     assert_eq!(found.health(), (Health::Healthy, Vec::new()));
     assert_eq!(found.notices(), ["node n2: soon"]);
-    found.reports.get_mut(&NodeId(3)).unwrap().sentences.problems.push("expired".to_owned());
+    let expired = problem(Code::Other, Subject::default(), "expired".to_owned());
+    found.reports.get_mut(&NodeId(3)).unwrap().findings.push(expired);
     assert_eq!(found.health(), (Health::Degraded, vec!["node n3: expired".to_owned()]));
 }
 

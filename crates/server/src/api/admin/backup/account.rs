@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use anchorhold_consensus::FORMAT_5;
 use anchorhold_model::catalog::{
     AccessChange, AccountAccess, AccountRecord, AccountState, ApiKey, CatalogCommand, CatalogState,
     ClassRecord, NamedKey,
@@ -22,7 +21,7 @@ use crate::api::admin::account::{catalog_with_class, class_of, led, placements};
 use crate::api::admin::catalog::{propose, shown};
 use crate::api::admin::presplit::cuts_of;
 use crate::api::admin::region::status::policy;
-use crate::api::admin::{issuer, quota, require_finalized};
+use crate::api::admin::{issuer, quota};
 use crate::api::middleware::Call;
 
 /// Accounts in one page, at most: so many of the largest fit into a message.
@@ -42,9 +41,9 @@ pub(super) async fn list(
     let records = catalog.accounts.range(later).map(|(_, record)| record).take(PAGE_ACCOUNTS_MAX);
     let regions = catalog.regions.keys().map(|name| region(name, catalog.class_of_region(name)));
     let cluster_id = catalog.cluster.as_ref().map_or(0, |cluster| cluster.cluster_id);
-    let (has_subjects, mut bytes) = (call.core.host.protocol().has_format(FORMAT_5), 0);
+    let mut bytes = 0;
     let accounts = records.map_while(|record| {
-        let account = (bytes < PAGE_BYTES_MAX).then(|| listed(&catalog, record, has_subjects))?;
+        let account = (bytes < PAGE_BYTES_MAX).then(|| listed(&catalog, record))?;
         bytes += account.encoded_len();
         Some(account)
     });
@@ -66,18 +65,13 @@ pub(super) async fn begin(
     let region = account.region.clone().unwrap_or_default().name;
     let limits = account.quota.map(quota::from_wire).transpose();
     let limits = limits.map_err(|error| error.within("account"))?;
-    limits.iter().try_for_each(|limits| quota::check_format(&call, limits))?;
     let subjects = SubjectRecords::of_account(&account).map_err(|it| it.within("account"))?;
-    if !subjects.is_empty() {
-        require_finalized(&call.core, FORMAT_5, "Blocks and erasures of a backup")?;
-    }
     let state = AccountState::Restoring { backup };
     let (mut record, access) =
         account_from_wire(account, state).map_err(|error| error.within("account"))?;
     let layout =
         wire::lay_out_account_request::Layout::Cuts(wire::LayoutCuts { keys: request.cuts });
     let cuts = cuts_of(record.account, Some(layout))?;
-    access.issuers.iter().try_for_each(|issuer| issuer::check_format(&call, issuer))?;
     let catalog = catalog_with_class(&call, &region).await?;
     let class = class_of(&catalog, &region)?;
     record.class = class.class_id;
@@ -122,11 +116,7 @@ pub(super) async fn finish(
     Ok(wire::FinishRestoreResponse {})
 }
 
-fn listed(
-    catalog: &CatalogState,
-    record: &AccountRecord,
-    has_subjects: bool,
-) -> wire::ListedAccount {
+fn listed(catalog: &CatalogState, record: &AccountRecord) -> wire::ListedAccount {
     let class = catalog.classes.get(&record.class);
     let empty = AccountAccess::empty(record.account);
     let access = catalog.access.get(&record.account).unwrap_or(&empty);
@@ -157,12 +147,10 @@ fn listed(
         known_ids_issuers: issuer::listed_for_known_ids(access),
         ..Default::default()
     };
-    if has_subjects {
-        let mut subjects = SubjectRecords::default();
-        subjects.blocks = catalog.blocks_of(record.account).collect();
-        subjects.erasures = catalog.erasures_of(record.account).collect();
-        subjects.write_to(&mut account);
-    }
+    let mut subjects = SubjectRecords::default();
+    subjects.blocks = catalog.blocks_of(record.account).collect();
+    subjects.erasures = catalog.erasures_of(record.account).collect();
+    subjects.write_to(&mut account);
     let starts = catalog.shards_of(record.account).skip(1).map(|shard| shard.range.start);
     wire::ListedAccount {
         account: Some(account),

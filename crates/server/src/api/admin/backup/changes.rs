@@ -1,12 +1,10 @@
 //! `ListChangedShards`: what an incremental backup has to read.
 
-use anchorhold_consensus::FORMAT_3;
 use anchorhold_model::{KeyRange, ShardId};
 use anchorhold_proto::admin_v1 as wire;
 use anchorhold_proto::convert::{check_batch, range_from_wire, time_to_wire};
 use anchorhold_proto::{Failure, FieldError, v1};
 
-use crate::api::admin::finalize::require_finalized;
 use crate::api::middleware::Call;
 use crate::protocol::backup::ShardPosition;
 use crate::scheduler::changed_shards::{self, Verdict};
@@ -15,7 +13,6 @@ pub(super) async fn list(
     call: Call,
     request: wire::ListChangedShardsRequest,
 ) -> Result<wire::ListChangedShardsResponse, Failure> {
-    check_format(&call)?;
     if !request.shards.is_empty() {
         check_batch("shards", request.shards.len())?;
     }
@@ -33,11 +30,6 @@ pub(super) async fn list(
         unavailable: indexes(|verdict| verdict == Verdict::Unavailable),
         time: Some(time_to_wire(call.core.clock.wall())),
     })
-}
-
-/// Nodes of the previous release do not know the requests that these calls send.
-pub(super) fn check_format(call: &Call) -> Result<(), Failure> {
-    require_finalized(&call.core, FORMAT_3, "Continuous backups")
 }
 
 pub(super) fn position_from_wire(position: wire::ShardPosition) -> ShardPosition {

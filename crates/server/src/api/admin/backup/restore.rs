@@ -1,6 +1,5 @@
 //! Anchors of a backup on their way back into their shards.
 
-use anchorhold_consensus::FORMAT_4;
 use anchorhold_model::catalog::{AccountState, CatalogState};
 use anchorhold_model::restore::revision_floor;
 use anchorhold_model::{
@@ -18,7 +17,6 @@ use anchorhold_proto::{Failure, FieldError, Reason, SessionToken, etag, v1};
 
 use super::account::required_time;
 use super::catalog_serving;
-use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
 use crate::coordinator::RoutedWrite;
 use crate::coordinator::alias::Aliases;
@@ -55,17 +53,8 @@ pub(super) async fn write(
         });
         restores = checked.collect::<Result<Vec<_>, _>>();
     });
-    let mut restores = restores?;
+    let restores = restores?;
     let account = one_account("anchors", restores.iter().map(|restore| restore.anchor.id))?;
-    if restores.iter().any(|restore| !restore.anchor.audience.is_empty()) {
-        require_finalized(&call.core, FORMAT_4, "Audiences")?;
-    }
-    if restores.iter().any(|restore| !restore.anchor.links.is_empty()) {
-        require_finalized(&call.core, FORMAT_4, "Links")?;
-    }
-    if !call.core.host.protocol().has_format(FORMAT_4) {
-        restores.iter_mut().for_each(|restore| restore.anchor.map_quality = None);
-    }
     check_state(&call, account, backup).await?;
     // The client leaves out what it knows of. It does not know of an erasure during its run, nor of
     // those of a deleted account.

@@ -1,11 +1,9 @@
 //! Converts messages between protobuf's JSON mapping and its binary form, by the API's descriptors.
 //!
-//! Responses state fields that have their default value, so that a latitude of 0 is there to be read;
-//! `added_fields` has the exceptions during an upgrade.
+//! Responses state fields that have their default value, so that a latitude of 0 is there to be read.
 //! A request is scanned before it is parsed, because parsing takes far more memory than the text.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::io::Write as _;
 use std::ops::Range;
 use std::sync::{Arc, LazyLock};
@@ -17,7 +15,6 @@ use flate2::write::GzEncoder;
 use futures::TryStreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
 use hyper::body::Frame;
-use parking_lot::Mutex;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
 use prost_types::field_descriptor_proto::Type;
@@ -26,7 +23,7 @@ use prost_types::{FieldMask, FileDescriptorSet};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{COMPRESSED, added_fields, envelope, mask, split_envelope};
+use super::{COMPRESSED, envelope, mask, split_envelope};
 use crate::api::middleware::request_budget::{HEADER_BYTES, Meter, RequestBudget, Reservation};
 use crate::limits::fair_budget::Share;
 
@@ -57,9 +54,6 @@ static RPCS: LazyLock<BTreeMap<String, Rpc>> = LazyLock::new(|| {
         BTreeMap::new()
     })
 });
-
-/// The descriptors for the responses of a cluster that is not finalized, by its format.
-static EARLIER_POOLS: Mutex<BTreeMap<u32, DescriptorPool>> = Mutex::new(BTreeMap::new());
 
 /// A method's messages.
 pub(super) struct Rpc {
@@ -173,28 +167,10 @@ impl Rpc {
         })
     }
 
-    /// The response as a cluster of this format has it.
-    fn response_in(&self, format: u32) -> Result<MessageDescriptor, Box<dyn std::error::Error>> {
-        if !added_fields::are_missing_in(format) {
-            return Ok(self.response.clone());
-        }
-        let mut pools = EARLIER_POOLS.lock();
-        let pool = match pools.entry(format) {
-            Entry::Occupied(pool) => pool.into_mut(),
-            Entry::Vacant(entry) => {
-                let file = self.response.parent_pool().file_descriptor_protos().cloned().collect();
-                let mut files = FileDescriptorSet { file };
-                added_fields::remove(&mut files, format);
-                entry.insert(DescriptorPool::from_file_descriptor_set(files)?)
-            }
-        };
-        Ok(pool.get_message_by_name(self.response.full_name()).ok_or("no such response")?)
-    }
-
-    fn write(&self, message: &[u8], format: u32) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
+    fn write(&self, message: &[u8]) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
         let mut json = serde_json::Serializer::new(Vec::with_capacity(3 * message.len()));
         let options = SerializeOptions::new().skip_default_fields(false);
-        let message = DynamicMessage::decode(self.response_in(format)?, message)?;
+        let message = DynamicMessage::decode(self.response.clone(), message)?;
         message.serialize_with_options(&mut json, &options)?;
         Ok(json.into_inner())
     }
@@ -225,26 +201,22 @@ impl Transcoder {
         })
     }
 
-    /// A gRPC response with its messages converted. `hold` counts the bytes that wait for that. `format`
-    /// tells the cluster's, which may rise during a stream.
+    /// A gRPC response with its messages converted. `hold` counts the bytes that wait for that.
     pub(in crate::api) fn response(
         self,
         body: Body,
         budget: RequestBudget,
         hold: impl Fn(usize) -> Share + Send + 'static,
-        format: impl Fn() -> u32 + Send + 'static,
     ) -> Body {
         let budget = Arc::new(budget);
         let frames = BodyStream::new(body).and_then(move |frame| {
             let (budget, held) = (Arc::clone(&budget), frame.data_ref().map(|it| hold(it.len())));
-            let format = format();
             async move {
                 let framed = match frame.into_data() {
                     Ok(framed) => framed,
                     Err(trailers) => return Ok(trailers),
                 };
-                let converted =
-                    budget.convert(framed.len(), move || self.convert(&framed, format)).await;
+                let converted = budget.convert(framed.len(), move || self.convert(&framed)).await;
                 drop(held);
                 converted.map(Frame::data)
             }
@@ -253,7 +225,7 @@ impl Transcoder {
     }
 
     /// tonic hands over whole messages, one or several at a time.
-    fn convert(self, mut framed: &[u8], format: u32) -> Result<Bytes, Status> {
+    fn convert(self, mut framed: &[u8]) -> Result<Bytes, Status> {
         let internal = |what: String| Status::from(Failure::new(Reason::Internal, what));
         let mut converted = Vec::new();
         while !framed.is_empty() {
@@ -261,9 +233,7 @@ impl Transcoder {
                 split_envelope(framed).ok_or_else(|| internal("a partial response".to_owned()))?;
             framed = rest;
             let message = match self.codec {
-                Codec::Json => {
-                    self.rpc.write(message, format).map_err(|it| internal(it.to_string()))?
-                }
+                Codec::Json => self.rpc.write(message).map_err(|it| internal(it.to_string()))?,
                 Codec::Proto => message.to_vec(),
             };
             if self.takes_gzip && GZIP_BYTES_MIN <= message.len() {
