@@ -20,7 +20,7 @@ impl WatchService for Node {
         let end = match self.script.lock().pop_front() {
             Some(Answer::Fail(failure)) => return Err(failure.into()),
             Some(Answer::Break(failure)) => Some(Err(Status::from(failure))),
-            Some(Answer::Hang | Answer::Succeed) | None => None,
+            Some(Answer::Hang) | None => None,
         };
         let responses = ["a", "ab"].map(|more| v1::WatchResponse {
             resume_token: format!("{}{more}", request.resume_token),
