@@ -1,9 +1,9 @@
-//! Small text files that people make in an editor: the configuration and key files.
+//! Small text files that people make in an editor: the configuration, key files and certificates.
 
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::UTF_8;
 
 /// A larger file is the wrong one.
 const BYTES_MAX: u64 = 1 << 20;
@@ -13,15 +13,18 @@ const BYTES_MAX: u64 = 1 << 20;
 /// # Errors
 /// `InvalidData` if it is no such text, or larger than 1 MiB.
 pub fn read_text_file(path: &Path) -> io::Result<String> {
-    let invalid = |problem| io::Error::new(io::ErrorKind::InvalidData, problem);
+    let invalid = |problem: String| io::Error::new(io::ErrorKind::InvalidData, problem);
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if BYTES_MAX < bytes.len() as u64 {
-        return Err(invalid("it is larger than 1 MiB"));
+        return Err(invalid("it is larger than 1 MiB".to_owned()));
     }
-    let (encoding, mark) = Encoding::for_bom(&bytes).unwrap_or((UTF_8, 0));
-    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
-    let text = text.filter(|text| !text.contains('\0'));
+    let (text, _, is_malformed) = UTF_8.decode(&bytes);
+    // UTF-16 without its mark has zero bytes.
+    if let Some(at) = text.find(|it| it == '\0' || (is_malformed && it == '\u{fffd}')) {
+        let line = text[..at].split('\n').count();
+        return Err(invalid(format!("line {line} is not text in UTF-8; save the file as UTF-8")));
+    }
     // Files that were joined have a mark each.
-    Ok(text.ok_or_else(|| invalid("it is not text in UTF-8"))?.replace("\n\u{feff}", "\n"))
+    Ok(text.replace("\n\u{feff}", "\n"))
 }

@@ -264,17 +264,17 @@ fn place_photos(mut model: Model, folder: &Path, images: Option<&Path>) -> Model
     model
 }
 
-/// Reads UTF-8, or the UTF-16 that Windows tools write, without its byte order mark.
+/// Reads UTF-8, or the UTF-16 that a byte order mark announces.
 fn read_text(path: &Path) -> Result<String, Error> {
     let bytes = read_file(path, FILE_BYTES_MAX)?;
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16_lossy(&rest.as_chunks().0.iter().copied().map(unit).collect::<Vec<_>>())
-    };
-    Ok(match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    })
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    // UTF-16 without its mark has zero bytes.
+    if let Some(at) = text.find(|it| it == '\0' || (is_malformed && it == '\u{fffd}')) {
+        let line = text[..at].split('\n').count();
+        let problem = format!("line {line} is not text in UTF-8; save the file as UTF-8");
+        return Err(Error::model(path, problem));
+    }
+    Ok(text.into_owned())
 }
 
 /// Positions are squared and summed, which must not overflow. Earth-centred ones fit.

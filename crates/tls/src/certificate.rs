@@ -87,7 +87,7 @@ impl Bundle {
     /// Skips sections that are no certificates. `origin` names the text in errors.
     pub(crate) fn parse(origin: &Path, pem: &[u8]) -> Result<Self, TlsError> {
         // The parser's own errors quote lines, which may be those of a key.
-        let der: Vec<_> = CertificateDer::pem_slice_iter(pem_text(pem).as_bytes())
+        let der: Vec<_> = CertificateDer::pem_slice_iter(pem_text(origin, pem)?.as_bytes())
             .collect::<Result<_, _>>()
             .map_err(|_| TlsError::new(origin, "the PEM text is damaged or incomplete"))?;
         if der.is_empty() {
@@ -100,14 +100,17 @@ impl Bundle {
     }
 }
 
-/// The text of a PEM file in UTF-8 or UTF-16, without byte-order marks: also without those in the middle,
-/// where files were joined. PEM is ASCII, so all other bytes can be dropped.
-pub fn pem_text(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .filter(|byte| byte.is_ascii() && **byte != 0)
-        .map(|byte| char::from(*byte))
-        .collect()
+/// The text of a PEM file in UTF-8, or in the UTF-16 that a byte-order mark announces.
+pub(crate) fn pem_text(origin: &Path, bytes: &[u8]) -> Result<String, TlsError> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // UTF-16 without its mark has zero bytes.
+    if let Some(at) = text.find(|it| it == '\0' || (is_malformed && it == '\u{fffd}')) {
+        let line = text[..at].split('\n').count();
+        let problem = format!("line {line} is not text in UTF-8; save the file as PEM in UTF-8");
+        return Err(TlsError::new(origin, problem));
+    }
+    // Files that were joined have a mark each.
+    Ok(text.replace('\u{feff}', ""))
 }
 
 /// Whether `der` is a certificate without extensions, as each of X.509 version 1 is.

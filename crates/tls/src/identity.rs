@@ -35,7 +35,8 @@ impl Identity {
         let Bundle { der, certificates } = Bundle::parse(cert_file, cert_pem)?;
         let leaf = certificates[0].clone();
         let wrong = |problem| TlsError::new(cert_file, problem);
-        let key = PrivateKeyDer::from_pem_slice(pem_text(key_pem).as_bytes()).map_err(|_| {
+        let key_pem = pem_text(key_file, key_pem)?;
+        let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| {
             TlsError::new(
                 key_file,
                 "no unencrypted PEM private key found (PKCS #8, PKCS #1 or SEC1)",

@@ -27,7 +27,7 @@ mod watched;
 
 use std::sync::Arc;
 
-pub use certificate::{Certificate, pem_text};
+pub use certificate::Certificate;
 pub use connector::{Connector, Protocol};
 pub use error::{HandshakeError, TlsError};
 pub use node::{NodeCertificates, NodeSettings, NodeTls};

@@ -401,6 +401,24 @@ fn files_may_have_byte_order_marks_also_where_they_were_joined() {
     }
 }
 
+#[test]
+fn a_file_in_another_encoding_is_refused_at_its_first_bad_line() {
+    let pem = authority("ca").certificate_pem();
+    let (commented, file) = (format!("\n# Łódź\n{pem}"), tempfile::NamedTempFile::new().unwrap());
+    let read = |bytes: &[u8]| {
+        std::fs::write(&file, bytes).unwrap();
+        Certificate::read_all(file.path())
+    };
+    assert_eq!(read(commented.as_bytes()).unwrap().len(), 1);
+    let polish = encoding_rs::WINDOWS_1250.encode(&commented).0.to_vec();
+    let unmarked: Vec<u8> = pem.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (bytes, line) in [(polish, 2), (unmarked, 1)] {
+        let error = read(&bytes).unwrap_err().to_string();
+        let problem = format!("line {line} is not text in UTF-8; save the file as PEM in UTF-8");
+        assert!(error.contains(&problem), "{error}");
+    }
+}
+
 /// What `openssl x509 -req` of OpenSSL 3.0 makes without `-extfile`.
 const VERSION_1: &str = "-----BEGIN CERTIFICATE-----
 MIHUMIGHAhRnNF/AggTe9YyPwbYbHvMbon6KzjAFBgMrZXAwDDEKMAgGA1UEAwwB

@@ -176,10 +176,10 @@ fn no_retries() -> RetryConfig {
 
 fn certificates(path: &str) -> Result<Vec<Certificate>, BackupError> {
     let refused = |why: String| invalid(format!("cannot use AWS_CA_BUNDLE, {path}: {why}"));
-    let mut pem = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
-    // PEM is ASCII: this drops byte-order marks and the high bytes of UTF-16.
-    pem.retain(|byte| byte.is_ascii() && *byte != 0);
-    let found = Certificate::from_pem_bundle(&pem).map_err(|error| refused(error.to_string()))?;
+    let pem = anchorhold_os::read_text_file(path.as_ref());
+    let pem = pem.map_err(|error| refused(error.to_string()))?;
+    let found = Certificate::from_pem_bundle(pem.as_bytes());
+    let found = found.map_err(|error| refused(error.to_string()))?;
     if found.is_empty() {
         Err(refused("it holds no PEM certificate".to_owned()))
     } else {

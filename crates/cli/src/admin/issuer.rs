@@ -163,8 +163,8 @@ fn role_mapping(text: &str) -> Result<admin_v1::RoleMapping, &'static str> {
 
 async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::Result<()> {
     let ca_pem = args.issuer_ca_file.map(|path| {
-        let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()));
-        bytes.map(|bytes| anchorhold_tls::pem_text(&bytes))
+        let text = anchorhold_os::read_text_file(&path);
+        text.with_context(|| format!("cannot read {}", path.display()))
     });
     let issuer = admin_v1::Issuer {
         url: args.id.url,

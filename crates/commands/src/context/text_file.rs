@@ -40,7 +40,12 @@ mod tests {
 
     #[test]
     fn a_file_without_a_key_is_refused() {
-        for (bytes, problem) in [(&b" \n"[..], "is empty"), (b"k\x001\x00", "not text in UTF-8")] {
+        let files: [(&[u8], &str); 3] = [
+            (b" \n", "is empty"),
+            (b"k\x001\x00", "line 1 is not text in UTF-8"),
+            (b"k1\r\ncl\xe9\r\n", "line 2 is not text in UTF-8; save the file as UTF-8"),
+        ];
+        for (bytes, problem) in files {
             let error = format!("{:#}", key_in(bytes).unwrap_err());
             assert!(error.contains(problem), "{error}");
         }

@@ -91,6 +91,18 @@ fn a_text_model_reads_the_same_however_it_was_saved() {
 }
 
 #[test]
+fn a_text_model_in_another_encoding_is_refused_at_its_first_bad_line() {
+    let polish = encoding_rs::WINDOWS_1250.encode(&IMAGES.replace("a.jpg", "Łódź.jpg")).0.to_vec();
+    let unmarked: Vec<u8> = IMAGES.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (images, line) in [(polish, 4), (unmarked, 1)] {
+        let files = [("cameras.txt", CAMERAS.as_bytes()), ("images.txt", &images)];
+        let problem =
+            format!("images.txt: line {line} is not text in UTF-8; save the file as UTF-8");
+        assert_says(&describe(&files, None), &problem);
+    }
+}
+
+#[test]
 fn a_fault_in_a_text_model_is_named_with_its_line() {
     let images = |from: &str, to: &str| text(CAMERAS, &IMAGES.replace(from, to));
     assert_says(&images("1 2 3 7", "1 2,5 3 7"), "images.txt: line 2: \"2,5\" is not a valid TY");

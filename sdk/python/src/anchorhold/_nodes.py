@@ -1,5 +1,6 @@
 """The connections to the nodes, and which node is asked next."""
 
+import codecs
 import contextlib
 import importlib
 import os
@@ -55,8 +56,19 @@ def _parse(endpoint: str) -> tuple[str | None, str] | None:
 
 
 def _read_ca(ca_file: str | os.PathLike[str]) -> bytes:
-    # PEM is ASCII: this drops byte-order marks and the high bytes of UTF-16.
-    pem = bytes(byte for byte in Path(ca_file).read_bytes() if 0 < byte < 128)
+    data = Path(ca_file).read_bytes()
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as error:
+        text = data[: error.start].decode(encoding) + "\0"
+    # A NUL marks the first bad byte. UTF-16 without its byte-order mark has one too.
+    if "\0" in text:
+        line = text.count("\n", 0, text.index("\0")) + 1
+        problem = f"line {line} of the CA file {ca_file} is not UTF-8"
+        raise ValueError(f"{problem}: save it as PEM in UTF-8")
+    # `ssl` takes only ASCII, and the rest is comments and byte-order marks.
+    pem = text.encode("ascii", "ignore")
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=pem.decode())
     except (ssl.SSLError, ValueError):

@@ -33,8 +33,8 @@ impl Pair {
     /// The certificate and the key.
     pub(super) fn read(&self) -> anyhow::Result<(String, String)> {
         let read = |path: &Path| {
-            let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()));
-            bytes.map(|bytes| anchorhold_tls::pem_text(&bytes))
+            let text = anchorhold_os::read_text_file(path);
+            text.with_context(|| format!("cannot read {}", path.display()))
         };
         Ok((read(&self.certificate)?, read(&self.key)?))
     }
