@@ -1,6 +1,8 @@
 //! The bytes of a file: unpacked if they are gzip or KMZ, refused if they are a known binary format, and hashed.
 
-use std::io::{Cursor, ErrorKind, Read};
+use std::cell::RefCell;
+use std::io::{self, Cursor, ErrorKind, Read, Seek};
+use std::rc::Rc;
 
 use flate2::read::MultiGzDecoder;
 use sha2::{Digest as _, Sha256};
@@ -9,7 +11,7 @@ use crate::error::Error;
 use crate::zip::{self, Archive};
 
 /// Bytes read at once.
-const CHUNK_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Unlike `-f GeoJSON`, this takes all layers of a file, and converts them to WGS84.
 pub(crate) const CONVERT: &str = "convert it: ogr2ogr -f GeoJSONSeq out.geojsonl FILE";
@@ -31,69 +33,79 @@ const OTHER_FORMATS: &[(&[u8], &str, &str)] = &[
     (b"\0\0\xfe\xff", "UTF-32 text", "save it as UTF-8"),
 ];
 
+/// An open file. Only a ZIP archive is read out of order.
+pub trait Input: Read + Seek {}
+
+impl<T: Read + Seek> Input for T {}
+
 /// See the module.
 pub(crate) struct Bytes<'a> {
-    input: Input<'a>,
-    is_at_start: bool,
-    hasher: Sha256,
+    /// The first [`CHUNK_BYTES`], which are yet to be read.
+    head: Cursor<Vec<u8>>,
+    rest: Box<dyn Read + 'a>,
+    is_gzip: bool,
+    hasher: Rc<RefCell<Sha256>>,
 }
 
-enum Input<'a> {
-    Stream { input: Box<dyn Read + 'a>, is_gzip: bool },
-    Archive(Box<Archive<'a>>),
+/// What stays known of a file when its [`Bytes`] are given to a decoder.
+pub(crate) struct Origin {
+    /// The archive, if the file is one.
+    pub(crate) archive: Option<Archive>,
+    hasher: Rc<RefCell<Sha256>>,
 }
 
 impl<'a> Bytes<'a> {
-    pub(crate) fn new(mut input: Box<dyn Read + 'a>) -> Result<Self, Error> {
+    pub(crate) fn open(mut input: Box<dyn Input + 'a>) -> Result<(Self, Origin), Error> {
         let mut magic = Vec::new();
         input.by_ref().take(4).read_to_end(&mut magic)?;
-        let (is_gzip, is_zip) = (magic.starts_with(b"\x1f\x8b"), magic == zip::MAGIC);
-        let input = Box::new(Cursor::new(magic).chain(input));
-        let input = match (is_zip, is_gzip) {
-            (true, _) => Input::Archive(Box::new(Archive::new(input))),
-            (false, true) => Input::Stream { input: Box::new(MultiGzDecoder::new(input)), is_gzip },
-            (false, false) => Input::Stream { input, is_gzip },
+        let is_gzip = magic.starts_with(b"\x1f\x8b");
+        let (archive, mut rest): (_, Box<dyn Read + 'a>) = if magic == zip::MAGIC {
+            let (archive, kml) = Archive::unpack(input)?;
+            (Some(archive), Box::new(kml))
+        } else if is_gzip {
+            (None, Box::new(MultiGzDecoder::new(Cursor::new(magic).chain(input))))
+        } else {
+            (None, Box::new(Cursor::new(magic).chain(input)))
         };
-        Ok(Self { input, is_at_start: true, hasher: Sha256::new() })
+        let mut head = Vec::new();
+        let read = rest.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut head);
+        read.map_err(|error| explain(error, is_gzip))?;
+        refuse_other_formats(&head)?;
+        let origin = Origin { archive, hasher: Rc::default() };
+        let hasher = Rc::clone(&origin.hasher);
+        Ok((Self { head: Cursor::new(head), rest, is_gzip, hasher }, origin))
     }
 
-    /// The archive, if the file is one.
-    pub(crate) fn archive(&self) -> Option<&Archive<'a>> {
-        match &self.input {
-            Input::Archive(archive) => Some(archive),
-            Input::Stream { .. } => None,
-        }
+    /// The beginning of the file.
+    pub(crate) fn head(&self) -> &[u8] {
+        self.head.get_ref()
     }
+}
 
-    /// Replaces `chunk` by the next bytes. It is empty at the end of the file.
-    pub(crate) fn read(&mut self, chunk: &mut Vec<u8>) -> Result<(), Error> {
-        use ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
-        chunk.clear();
-        match &mut self.input {
-            Input::Archive(archive) => archive.read(chunk, CHUNK_BYTES)?,
-            Input::Stream { input, is_gzip } => {
-                let read = input.by_ref().take(CHUNK_BYTES as u64).read_to_end(chunk);
-                read.map_err(|error| {
-                    if *is_gzip && [UnexpectedEof, InvalidInput, InvalidData].contains(&error.kind()) {
-                        return Error::Malformed(format!(
-                            "the gzip data is truncated or damaged ({error}); copy or download it again"
-                        ));
-                    }
-                    error.into()
-                })?;
-            }
-        }
-        if std::mem::take(&mut self.is_at_start) {
-            refuse_other_formats(chunk)?;
-        }
-        self.hasher.update(&chunk);
-        Ok(())
+impl Read for Bytes<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.head.by_ref().chain(&mut self.rest).read(buffer);
+        let count = read.map_err(|error| explain(error, self.is_gzip))?;
+        self.hasher.borrow_mut().update(&buffer[..count]);
+        Ok(count)
     }
+}
 
+impl Origin {
     /// SHA-256 of the unpacked bytes read so far, followed by `suffix`.
     pub(crate) fn digest(&self, suffix: &str) -> [u8; 32] {
-        self.hasher.clone().chain_update(suffix).finalize().into()
+        self.hasher.borrow().clone().chain_update(suffix).finalize().into()
     }
+}
+
+fn explain(error: io::Error, is_gzip: bool) -> io::Error {
+    use ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
+    if !is_gzip || ![UnexpectedEof, InvalidInput, InvalidData].contains(&error.kind()) {
+        return error;
+    }
+    let problem =
+        format!("the gzip data is truncated or damaged ({error}); copy or download it again");
+    io::Error::new(InvalidData, problem)
 }
 
 fn refuse_other_formats(start: &[u8]) -> Result<(), Error> {

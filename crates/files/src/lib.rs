@@ -7,7 +7,7 @@
 //! `bytes`, `zip` `text`   `table`, `json`, `xml` `names`, `columns` `anchor`, `number`, `geometry`
 //! ```
 //!
-//! Some questions only the whole file answers: its encoding, its decimal mark, its list of rows, and
+//! Some questions only the whole file answers: its decimal mark, its list of rows, and
 //! whether a column named `quality` holds qualities. [`survey`] reads the file until the answers are
 //! stable, and returns them as a [`Plan`]. A [`Reader`] with that plan gives the same rows again.
 //!
@@ -39,6 +39,7 @@ mod reader;
 mod record;
 mod writer;
 
+pub use bytes::Input;
 pub use coverage::{Coverage, Exported};
 pub use error::{Error, in_quotes};
 pub use findings::{Column, counted, describe};

@@ -43,7 +43,7 @@ pub enum FileFormat {
 /// How bytes become records. The default detects what can be detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
-    /// The encoding of a file without a byte-order mark.
+    /// The encoding of a file without a byte-order mark. `None` is UTF-8, or what XML declares.
     pub encoding: Option<&'static Encoding>,
     /// The header of a table that has none.
     pub header: Option<String>,

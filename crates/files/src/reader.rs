@@ -4,13 +4,12 @@
 //! 1, so that an editor finds them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 
 use anchorhold_proto::v1;
-use encoding_rs::WINDOWS_1252;
+use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
 use crate::anchor::Anchors;
-use crate::bytes::{Bytes, CONVERT};
+use crate::bytes::{Bytes, CONVERT, Input, Origin};
 use crate::columns::Columns;
 use crate::coverage::Coverage;
 use crate::error::{Error, Fault, quoted, shown};
@@ -21,13 +20,12 @@ use crate::names::Field;
 use crate::number::{Marks, Numbers};
 use crate::options::{FileFormat, Options};
 use crate::table::Table;
-use crate::text::Text;
+use crate::text::{NAME_ENCODING, Text};
 use crate::xml::{self, Xml};
 
 /// Bytes by which the format is told.
 const HEAD_BYTES: usize = 64 << 10;
-/// Passes of a survey, at most. One each may be needed for the encoding, the list, the position and every
-/// rank of a name.
+/// Passes of a survey, at most. One each may be needed for the list, the position and every rank of a name.
 const PASSES_MAX: usize = 10;
 
 /// One row of a file.
@@ -42,7 +40,6 @@ pub struct Row {
 /// What only the whole file tells about how to read it. The default suits a clean file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    is_windows_1252: bool,
     marks: Marks,
     layout: Layout,
     /// Names of optional fields that never hold such a value.
@@ -66,6 +63,9 @@ pub struct Survey {
     pub notices: Vec<String>,
     /// See [`Reader::digest`].
     pub digest: [u8; 32],
+    /// The digest that the file would have without `--encoding`, if that names an encoding which
+    /// releases up to 0.8.0 chose unasked. Their checkpoints hold it.
+    pub digest_without_encoding: Option<[u8; 32]>,
 }
 
 /// Reads a file until it is known how to read it: once if it is clean.
@@ -76,7 +76,7 @@ pub struct Survey {
 /// # Errors
 /// If the file cannot be read to its end, or lacks a name that the options give.
 pub fn survey<'a, T>(
-    open: impl Fn() -> std::io::Result<Box<dyn Read + 'a>>,
+    open: impl Fn() -> std::io::Result<Box<dyn Input + 'a>>,
     options: &Options,
     mut visit: impl FnMut(&mut Reader<'_>) -> Result<T, Error>,
 ) -> Result<(T, Survey), Error> {
@@ -86,12 +86,7 @@ pub fn survey<'a, T>(
         let mut reader = Reader::new(open()?, options, &plan)?;
         let visited = visit(&mut reader);
         let mut next = plan.clone();
-        if reader.text.is_not_utf8() {
-            next.is_windows_1252 = true;
-        } else {
-            let clues = &reader.anchors.findings.clues;
-            next.layout = plan.layout.next(clues, options, visited.is_ok())?;
-        }
+        next.layout = plan.layout.next(&reader.anchors.findings.clues, options, visited.is_ok())?;
         if next == plan && visited.is_ok() {
             let Anchors { numbers, findings, .. } = &reader.anchors;
             if numbers.has_asked && numbers.seen.comma {
@@ -115,8 +110,8 @@ pub fn survey<'a, T>(
 /// The rows of a file, in its order. After an error there are no more.
 pub struct Reader<'a> {
     options: &'a Options,
-    plan: &'a Plan,
     format: FileFormat,
+    origin: Origin,
     text: Text<'a>,
     records: Records<'a>,
     anchors: Anchors<'a>,
@@ -137,16 +132,16 @@ impl<'a> Reader<'a> {
     /// # Errors
     /// If the options name no field, or the file is none of the formats.
     pub fn new(
-        input: Box<dyn Read + 'a>,
+        input: Box<dyn Input + 'a>,
         options: &'a Options,
         plan: &'a Plan,
     ) -> Result<Self, Error> {
         let columns = Columns::new(&options.mapping, &plan.misnamed)?;
         let columns = columns.with(plan.layout.fallback.clone());
         let numbers = Numbers::new(options.mapping.decimal_mark, plan.marks);
-        let encoding = options.dialect.encoding.or(plan.is_windows_1252.then_some(WINDOWS_1252));
-        let mut text = Text::new(Bytes::new(input)?, encoding)?;
-        let is_archive = text.bytes.archive().is_some();
+        let (bytes, origin) = Bytes::open(input)?;
+        let mut text = Text::new(bytes, options.dialect.encoding)?;
+        let is_archive = origin.archive.is_some();
         let head = text.peek(HEAD_BYTES)?;
         let markup = markup_format(head)?;
         let format = match markup.or(options.format) {
@@ -186,13 +181,20 @@ impl<'a> Reader<'a> {
         let mut anchors = Anchors::new(columns, numbers);
         anchors.has_tag_objects = plan.has_tag_objects;
         anchors.findings.clues.keyed = keyed;
-        Ok(Self { options, plan, format, text, records, anchors })
+        Ok(Self { options, format, origin, text, records, anchors })
     }
 
     /// SHA-256 of the unpacked bytes read so far and of the options. At the end of the file it is equal
     /// only if the rows are.
     pub fn digest(&self) -> [u8; 32] {
-        self.text.bytes.digest(&self.options.fingerprint(self.format))
+        self.origin.digest(&self.options.fingerprint(self.format))
+    }
+
+    fn digest_without_encoding(&self) -> Option<[u8; 32]> {
+        let mut options = self.options.clone();
+        let named = options.dialect.encoding.take()?;
+        let was_guessed = [WINDOWS_1252, UTF_8, UTF_16LE, UTF_16BE].contains(&named);
+        was_guessed.then(|| self.origin.digest(&options.fingerprint(self.format)))
     }
 
     /// What the last row names, for [`Mapping::updates`](crate::Mapping::updates).
@@ -201,13 +203,13 @@ impl<'a> Reader<'a> {
     }
 
     fn read_row(&mut self) -> Result<Option<Row>, Error> {
-        let Self { options, plan, text, anchors, .. } = self;
+        let Self { options, text, anchors, .. } = self;
         let (line, record) = match &mut self.records {
             Records::Ended => return Ok(None),
             Records::Header => {
                 let Anchors { columns, findings, .. } = anchors;
                 let table = Table::open(text, &options.dialect, columns, findings);
-                let table = table.map_err(|error| with_encoding(error, text, plan))?;
+                let table = table.map_err(|error| with_encoding(error, text))?;
                 table.names().iter().for_each(|name| findings.note_name(name));
                 self.records = Records::Table(table);
                 return self.read_row();
@@ -242,17 +244,10 @@ impl<'a> Reader<'a> {
         misnamed: &BTreeMap<String, (Field, String)>,
     ) -> Result<Survey, Error> {
         let Anchors { numbers, findings, .. } = &self.anchors;
-        findings.check_wanted().map_err(|error| with_encoding(error, &self.text, &plan))?;
+        findings.check_wanted().map_err(|error| with_encoding(error, &self.text))?;
         let mut notices = plan.layout.notices(&findings.clues, self.options);
         if let Records::Xml(xml) = &self.records {
-            notices.extend(xml.notices(self.text.bytes.archive()));
-        }
-        if plan.is_windows_1252 {
-            let sample = quoted(self.text.sample.as_deref().unwrap_or_default());
-            notices.push(format!(
-                "the file is not UTF-8, and is read as Windows-1252: if {sample} is wrong, name \
-                 its encoding with --encoding"
-            ));
+            notices.extend(xml.notices(self.origin.archive.as_ref()));
         }
         if numbers.seen.comma {
             notices.push("commas in numbers such as 1,5 are read as decimal marks".to_owned());
@@ -270,6 +265,7 @@ impl<'a> Reader<'a> {
             columns: findings.columns.clone(),
             notices,
             digest: self.digest(),
+            digest_without_encoding: self.digest_without_encoding(),
         })
     }
 }
@@ -287,17 +283,17 @@ impl Iterator for Reader<'_> {
 }
 
 /// Adds to an error about names that they may be garbled.
-fn with_encoding(error: Error, text: &Text<'_>, plan: &Plan) -> Error {
-    const FLAG: &str = "name its encoding, such as --encoding shift_jis, gbk or windows-1251";
-    let cause = match plan.is_windows_1252 {
-        true => "The file is not UTF-8, and was read as Windows-1252".to_owned(),
-        false if text.has_malformed() => format!("The file is not {} text", text.encoding().name()),
-        false => return error,
-    };
+fn with_encoding(error: Error, text: &Text<'_>) -> Error {
+    if !text.has_malformed {
+        return error;
+    }
+    let cause = format!("The file is not {} text", text.encoding().name());
     match error {
-        Error::Malformed(problem) => Error::Malformed(format!("{problem}. {cause}: {FLAG}")),
+        Error::Malformed(problem) => {
+            Error::Malformed(format!("{problem}. {cause}: {NAME_ENCODING}"))
+        }
         Error::Unsettled { problem, next } if !next.contains("--encoding") => {
-            Error::unsettled(format!("{problem}. {cause}"), format!("{FLAG}; or {next}"))
+            Error::unsettled(format!("{problem}. {cause}"), format!("{NAME_ENCODING}; or {next}"))
         }
         Error::Unsettled { .. } | Error::Io(_) => error,
     }

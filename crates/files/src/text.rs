@@ -1,103 +1,101 @@
 //! The text of a file as UTF-8, and the number of the line that is being read.
 //!
-//! A byte-order mark decides the encoding; without one the caller does, or an XML declaration. Bytes that are not of the
-//! encoding come out as [`UNDECODABLE`], which is no UTF-8, so that only their record is bad. A line
-//! ends with LF, CRLF or CR.
+//! A byte-order mark decides the encoding; without one the caller does, or an XML declaration. Bytes
+//! that are not of that encoding come out as invalid UTF-8, so that only their record is bad. If nothing
+//! names an encoding, the file must be UTF-8, and is refused at the first line that is not: no encoding
+//! is guessed. A line ends with LF, CRLF or CR.
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use std::io::{BufReader, Read};
+
+use encoding_rs::{Encoding, UTF_8};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use crate::RECORD_BYTES_MAX;
-use crate::bytes::Bytes;
+use crate::bytes::{Bytes, CHUNK_BYTES};
 use crate::error::{Error, Fault};
 
+/// What the decoder writes for bytes that are not of the encoding.
+const REPLACEMENT: &[u8] = "\u{fffd}".as_bytes();
+/// A byte that UTF-8 never has.
 const UNDECODABLE: u8 = 0xff;
+/// What to do about bytes that are not of the encoding.
+pub(crate) const NAME_ENCODING: &str = "name the file's encoding, such as --encoding windows-1252, \
+                                        windows-1250, shift_jis or utf-16le, or save it as UTF-8";
 
 /// See the module.
 pub(crate) struct Text<'a> {
-    pub(crate) bytes: Bytes<'a>,
-    decoder: Decoder,
-    chunk: Vec<u8>,
-    /// Decoded text, consumed up to `at`.
+    input: Box<dyn Read + 'a>,
+    /// `None` if nothing names it.
+    encoding: Option<&'static Encoding>,
+    /// Decoded text, consumed up to `at` and checked up to `checked`.
     buffer: Vec<u8>,
     at: usize,
+    checked: usize,
     is_at_end: bool,
     /// The line of the next byte, from 1.
     pub(crate) line: u64,
     is_after_cr: bool,
-    /// Whether UTF-8 is only a guess.
-    is_guessed: bool,
-    /// Byte sequences that are not of the encoding, and characters beyond ASCII that are.
-    malformed: u64,
-    non_ascii: u64,
-    /// The first word with a character beyond ASCII.
-    pub(crate) sample: Option<String>,
+    /// Whether any bytes so far were not of the encoding.
+    pub(crate) has_malformed: bool,
 }
 
 impl<'a> Text<'a> {
-    pub(crate) fn new(
-        mut bytes: Bytes<'a>,
-        encoding: Option<&'static Encoding>,
-    ) -> Result<Self, Error> {
-        let mut chunk = Vec::new();
-        bytes.read(&mut chunk)?;
-        let unmarked = match chunk[..] {
-            [1..=255, 0, 1..=255, 0, ..] => Some(UTF_16LE),
-            [0, 1..=255, 0, 1..=255, ..] => Some(UTF_16BE),
-            _ => None,
-        };
-        let known = Encoding::for_bom(&chunk).map(|(marked, _)| marked).or(encoding).or(unmarked);
-        let known = known.or_else(|| crate::xml::declared_encoding(&chunk));
-        let mut text = Self {
-            bytes,
-            decoder: known.unwrap_or(UTF_8).new_decoder_with_bom_removal(),
-            chunk,
+    pub(crate) fn new(bytes: Bytes<'a>, named: Option<&'static Encoding>) -> Result<Self, Error> {
+        let head = bytes.head();
+        let encoding = Encoding::for_bom(head).map(|(marked, _)| marked).or(named);
+        let encoding = encoding.or_else(|| crate::xml::declared_encoding(head));
+        // UTF-16 can be valid UTF-8, but has a zero byte before or after the end of each line.
+        let first_line = lines(head).next().map_or(0, <[u8]>::len);
+        if encoding.is_none() && head.iter().take(first_line + 1).any(|byte| *byte == 0) {
+            return Err(Error::unsettled(
+                "line 1 is not UTF-8 text: it has zero bytes, as UTF-16 without a byte-order mark does",
+                "give --encoding utf-16le or utf-16be, or save the file as UTF-8",
+            ));
+        }
+        // UTF-8 is passed on as it is, so that a real U+FFFD stays one.
+        let input = DecodeReaderBytesBuilder::new()
+            .encoding(encoding.filter(|it| *it != UTF_8))
+            .bom_sniffing(false)
+            .strip_bom(true)
+            .build(bytes);
+        Ok(Self {
+            input: Box::new(BufReader::new(input)),
+            encoding,
             buffer: Vec::new(),
             at: 0,
+            checked: 0,
             is_at_end: false,
             line: 1,
             is_after_cr: false,
-            is_guessed: known.is_none(),
-            malformed: 0,
-            non_ascii: 0,
-            sample: None,
-        };
-        text.decode();
-        Ok(text)
+            has_malformed: false,
+        })
     }
 
     pub(crate) fn encoding(&self) -> &'static Encoding {
-        self.decoder.encoding()
+        self.encoding.unwrap_or(UTF_8)
     }
 
-    /// Whether what was read shows that UTF-8 was the wrong guess. Text of other encodings is valid UTF-8
-    /// here and there by chance; a file with more of that is UTF-8 with damaged rows.
-    pub(crate) fn is_not_utf8(&self) -> bool {
-        self.is_guessed && self.non_ascii * 10 < self.malformed
-    }
-
-    /// Whether any bytes so far were not of the encoding.
-    pub(crate) fn has_malformed(&self) -> bool {
-        self.malformed != 0
-    }
-
-    /// The fault of a record that holds [`UNDECODABLE`].
+    /// The fault of a record that is invalid UTF-8.
     pub(crate) fn undecodable(&self) -> Fault {
-        let name = self.encoding().name();
-        Fault::hinted(
-            format!("the row is not {name} text"),
-            "if the whole file has another encoding, name it: --encoding windows-1252",
-        )
+        Fault::hinted(self.not_text("the row"), NAME_ENCODING)
+    }
+
+    /// The error for invalid UTF-8 outside a record.
+    pub(crate) fn undecodable_line(&self, line: u64) -> Error {
+        Error::unsettled(self.not_text(&format!("line {line}")), NAME_ENCODING)
+    }
+
+    fn not_text(&self, what: &str) -> String {
+        let other = if self.encoding() == UTF_8 { "" } else { ", or holds U+FFFD" };
+        format!("{what} is not {} text{other}", self.encoding().name())
     }
 
     /// The text that comes next: at least `count` bytes, unless the file ends before.
     pub(crate) fn peek(&mut self, count: usize) -> Result<&[u8], Error> {
-        while self.buffer.len() - self.at < count && !self.is_at_end {
-            self.buffer.drain(..self.at);
-            self.at = 0;
-            self.bytes.read(&mut self.chunk)?;
-            self.decode();
+        while self.checked - self.at < count && !self.is_at_end {
+            self.fill()?;
         }
-        Ok(&self.buffer[self.at..])
+        Ok(&self.buffer[self.at..self.checked])
     }
 
     /// Passes `count` of the bytes that [`Self::peek`] has shown.
@@ -132,36 +130,34 @@ impl<'a> Text<'a> {
         }
     }
 
-    fn decode(&mut self) {
-        self.is_at_end = self.chunk.is_empty();
-        let (start, mut read) = (self.buffer.len(), 0);
-        let mut decoded = [0; 4_096];
-        loop {
-            let (result, taken, written) = self.decoder.decode_to_utf8_without_replacement(
-                &self.chunk[read..],
-                &mut decoded,
-                self.is_at_end,
-            );
-            read += taken;
-            let decoded = &decoded[..written];
-            if !decoded.is_ascii() {
-                self.non_ascii += decoded.iter().filter(|byte| 0xc0 <= **byte).count() as u64;
-            }
-            self.buffer.extend_from_slice(decoded);
-            match result {
-                DecoderResult::InputEmpty => break,
-                DecoderResult::OutputFull => {}
-                DecoderResult::Malformed(..) => {
-                    self.malformed += 1;
-                    self.buffer.push(UNDECODABLE);
+    /// Decodes and checks the next chunk.
+    fn fill(&mut self) -> Result<(), Error> {
+        self.buffer.drain(..self.at);
+        (self.at, self.checked) = (0, self.checked - self.at);
+        let read = self.input.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut self.buffer);
+        self.is_at_end = read? == 0;
+        let is_decoded = self.encoding() != UTF_8;
+        let new = &mut self.buffer[self.checked..];
+        // The last character may go on in the next chunk.
+        let lead = new.iter().rev().take(3).position(|byte| 0xc0 <= *byte);
+        let length = new.len() - lead.filter(|_| !self.is_at_end).map_or(0, |back| back + 1);
+        let new = &mut new[..length];
+        if is_decoded {
+            for at in 0..length {
+                if new[at..].starts_with(REPLACEMENT) {
+                    new[at] = UNDECODABLE;
                 }
             }
         }
-        if self.sample.is_none() && self.non_ascii != 0 {
-            let mut words = self.buffer[start..].split(|byte| b",;|\t\r\n\"".contains(byte));
-            let word = words.find(|word| !word.is_ascii());
-            self.sample = word.map(|word| String::from_utf8_lossy(word).into_owned());
+        let valid = str::from_utf8(new).map_or_else(|error| error.valid_up_to(), str::len);
+        self.has_malformed |= valid < length;
+        if valid < length && self.encoding.is_none() {
+            self.checked += valid;
+            self.consume(self.checked);
+            return Err(self.undecodable_line(self.line));
         }
+        self.checked += length;
+        Ok(())
     }
 }
 

@@ -122,6 +122,11 @@ impl Xml {
                     return Err(not_xml(line, problem));
                 }
             }
+            // The name of a folder becomes a property of its placemarks.
+            let is_folder_name = self.tree.open.first().is_some_and(|it| it.name == "name");
+            if is_folder_name && self.tree.is_undecodable {
+                return Err(parser.get_ref().text.undecodable_line(line));
+            }
             if let Some(name) = closed
                 && self.close(&name, line)?
             {
@@ -239,7 +244,7 @@ impl Xml {
     }
 
     /// What was left out of a file that was read to its end.
-    pub(crate) fn notices(&self, archive: Option<&Archive<'_>>) -> Vec<String> {
+    pub(crate) fn notices(&self, archive: Option<&Archive>) -> Vec<String> {
         let left_out = self.left_out.iter().map(|(name, count)| {
             match GPX_POINTS.iter().find(|(other, _)| other == name) {
                 Some((_, noun)) => {
@@ -269,6 +274,12 @@ impl Xml {
                 "all KML files of the archive are read, and their lines counted as of one file: {}",
                 listed(documents)
             ));
+        }
+        if archive.is_some_and(|it| it.has_duplicate_names) {
+            notices.push(
+                "the archive has several files of one name, and only the last of them counts"
+                    .to_owned(),
+            );
         }
         if !skipped.is_empty() {
             notices.push(format!("other files of the archive are left out: {}", listed(skipped)));

@@ -6,6 +6,7 @@ mod sorted;
 
 use std::fs;
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anchorhold_tests::binary;
@@ -59,12 +60,15 @@ impl Shell {
         without_ids(&self.run("export", b"", 0).0)
     }
 
+    fn progress_file(&self) -> PathBuf {
+        let mut paths = fs::read_dir(&self.directory).unwrap().map(|entry| entry.unwrap().path());
+        paths.find(|path| path.extension().is_some_and(|it| it == "progress")).unwrap()
+    }
+
     /// Makes the only progress file one of release c85054f that has stored these batches, with other
     /// contents than the present release sends.
     fn age_progress_file(&self, batches: u64) {
-        let paths = fs::read_dir(&self.directory).unwrap().map(|entry| entry.unwrap().path());
-        let path =
-            { paths }.find(|path| path.extension().is_some_and(|it| it == "progress")).unwrap();
+        let path = self.progress_file();
         let text = fs::read_to_string(&path).unwrap();
         let mut first_line: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
         first_line.as_object_mut().unwrap().remove("rules").unwrap();
@@ -93,8 +97,11 @@ async fn standard_input_is_checked_imported_once_and_exported_with_gzip() {
     let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
     let input =
         b"Caf\xe9s\r\nID;lat;long;altitude;creator\r\nCaf\xe9;47,003072476315204;8,5;400;=2+3\r\n";
-    let (result, words) = shell.run("import - --dry-run", input, 0);
-    assert!(words.contains("long -> longitude") && words.contains("Windows-1252"), "{words}");
+    let (_, words) = shell.run("import - --skip-bad", input, 2);
+    assert!(words.contains("line 1 is not UTF-8") && words.contains("--encoding"), "{words}");
+    let import = "import - --encoding windows-1252";
+    let (result, words) = shell.run(&format!("{import} --dry-run"), input, 0);
+    assert!(words.contains("long -> longitude"), "{words}");
     let result: Value = serde_json::from_str(&result).unwrap();
     assert_eq!((&result["anchors"], &result["format"]), (&json!(1), &json!("csv")));
     assert_eq!(result["columns"][3], json!({"name": "altitude", "field": "height_m"}));
@@ -106,8 +113,8 @@ async fn standard_input_is_checked_imported_once_and_exported_with_gzip() {
         "{words}"
     );
 
-    assert_eq!(shell.json("import -", input)["stored_before"], 0);
-    assert_eq!(shell.json("import -", input)["stored_before"], 1);
+    assert_eq!(shell.json(import, input)["stored_before"], 0);
+    assert_eq!(shell.json(import, input)["stored_before"], 1);
     assert!(shell.run("export -", b"", 0).0.contains("\"latitude\":47.003072476315204,"));
     let exported = shell.json("export all.tsv.gz", b"");
     assert_eq!((&exported["anchors"], &exported["format"]), (&json!(1), &json!("tsv")));
@@ -139,6 +146,29 @@ async fn exports_and_checkpoints_of_every_release_are_imported_as_before() {
     shell.run(&format!("anchor rm {id}"), b"", 0);
     shell.age_progress_file(1);
     assert!(shell.run("import -", b"lat,lon\n1,2\n", 5).1.contains("an earlier release"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_that_began_with_a_guessed_encoding_goes_on_with_its_name() {
+    let cluster = shared().await;
+    for file in ["a.csv", "-"] {
+        let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+        let (text, directory) = ("lat,lon\n1,2\n", shell.directory.path());
+        fs::write(directory.join("a.csv"), text).unwrap();
+        let input = if file == "-" { text.as_bytes() } else { b"" };
+        shell.json(&format!("import {file}"), input);
+        let named = format!("import {file} --encoding windows-1252");
+        if file != "-" {
+            assert!(shell.run(&named, input, 1).1.contains("belongs to another import"));
+        }
+        // As 0.8.0 leaves it if its batch was stored, and the answer was lost.
+        let path = shell.progress_file();
+        let progress = fs::read_to_string(&path).unwrap().replace("\"rules\":4", "\"rules\":3");
+        fs::write(&path, &progress[..progress.find("done 0").unwrap()]).unwrap();
+        shell.json(&named, input);
+        assert!(fs::read_to_string(&path).unwrap().ends_with("complete\n"));
+        assert_eq!(shell.anchors().len(), 1);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -177,7 +177,8 @@ mod tests {
         static READS: AtomicUsize = AtomicUsize::new(0);
         let open = || {
             READS.fetch_add(1, Ordering::Relaxed);
-            Ok(Box::new(&b"lat,lon\n1,100\nbad,2\n1,2\n"[..]) as Box<dyn io::Read>)
+            let input = io::Cursor::new("lat,lon\n1,100\nbad,2\n1,2\n");
+            Ok(Box::new(input) as Box<dyn anchorhold_files::Input>)
         };
         let source =
             Source { open: Box::new(open), ..Source::of_bytes("t.csv", b"", Options::default()) };

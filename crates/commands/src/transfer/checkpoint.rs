@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -57,9 +57,22 @@ struct FirstLine {
     rules: u32,
 }
 
-/// Counts the changes to which rows of a file are good. Release c85054f has 0, 5c42b09 has 1, and
-/// 30087d7 has 2.
-const RULES: u32 = 3;
+/// Counts the changes to which rows of a file are good. Release c85054f has 0, 5c42b09 has 1,
+/// 30087d7 has 2, and dc38d13 has 3.
+const RULES: u32 = 4;
+/// The last [`RULES`] under which the encoding of a file was guessed.
+const GUESSING_RULES_MAX: u32 = 3;
+
+/// Whether a release that guessed encodings has sent batches of this import, as `path` says.
+pub(crate) fn was_begun_with_guess(path: &Path, identity: &ImportIdentity) -> bool {
+    let Ok(file) = File::open(path) else { return false };
+    let mut lines = BufReader::new(file).lines().map_while(Result::ok);
+    let first = lines.next().and_then(|line| serde_json::from_str::<FirstLine>(&line).ok());
+    let is_it = |it: FirstLine| {
+        it.rules <= GUESSING_RULES_MAX && it.identity.with_order(false) == *identity
+    };
+    first.is_some_and(is_it) && lines.next().is_some()
+}
 
 /// The progress file of one import.
 #[derive(Debug)]

@@ -23,7 +23,7 @@ use crate::anchor::query::pair;
 use crate::context::exit::{Exit, Failure};
 use crate::context::output::{self, tell, thousands};
 use crate::context::{ClientArgs, Context};
-use crate::transfer::checkpoint::{ImportIdentity, Ledger};
+use crate::transfer::checkpoint::{ImportIdentity, Ledger, was_begun_with_guess};
 use crate::transfer::map_dir::MapDir;
 use crate::transfer::reading::{HELP, ReadingArgs};
 use crate::transfer::report;
@@ -166,7 +166,7 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
         report_left_out(sent);
         return print(&context, &scanned, sent, started.elapsed());
     }
-    let mut ledger = args.ledger(&context, &client, &source, &scanned).await?;
+    let (mut ledger, digest) = args.ledger(&context, &client, &source, &scanned).await?;
     // An earlier run may have stored the anchors without their maps.
     if ledger.is_complete() && scanned.maps == 0 {
         let path = ledger.path().display();
@@ -182,7 +182,7 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
         lay_out(&context, &client, &scanned, args.shards).await?;
     }
     let started = tokio::time::Instant::now();
-    let sender = Sender::new(client, scanned.survey.digest, args.parallel)?;
+    let sender = Sender::new(client, digest, args.parallel)?;
     let sender = sender.sorting(ledger.is_sorted());
     if ledger.has_other_rules() {
         sender.check_same_rows(&source, &scanned, &ledger).await?;
@@ -331,15 +331,27 @@ impl ImportArgs {
         !self.no_sort && SORTED_ROWS_MIN <= scanned.rows
     }
 
+    /// The progress file, and the digest from which the request ids are derived.
     async fn ledger(
         &self,
         context: &Context,
         client: &Client,
         source: &Source,
         scanned: &Scan,
-    ) -> anyhow::Result<Ledger> {
-        let identity = identity(context.cluster_id().await?, account_of(client)?, scanned);
-        let path = self.progress_file.clone().unwrap_or_else(|| {
+    ) -> anyhow::Result<(Ledger, [u8; 32])> {
+        let current = identity(context.cluster_id().await?, account_of(client)?, scanned);
+        let with = |digest: &[u8; 32]| ImportIdentity { digest: to_hex(digest), ..current.clone() };
+        // An import that began with a guessed encoding goes on under its digest of then.
+        let earlier = scanned.survey.digest_without_encoding.filter(|digest| {
+            was_begun_with_guess(&self.progress_path(source, &with(digest)), &with(digest))
+        });
+        let digest = earlier.unwrap_or(scanned.survey.digest);
+        let identity = with(&digest).with_order(self.sorts(scanned));
+        Ok((Ledger::open(&self.progress_path(source, &identity), &identity)?, digest))
+    }
+
+    fn progress_path(&self, source: &Source, identity: &ImportIdentity) -> PathBuf {
+        self.progress_file.clone().unwrap_or_else(|| {
             let mut name = match source.is_pipe {
                 true => format!("import-{}", &identity.digest[..12]).into(),
                 false => self.file.clone().into_os_string(),
@@ -347,8 +359,7 @@ impl ImportArgs {
             let cluster: String = identity.cluster.chars().take(8).collect();
             name.push(format!(".{cluster}-{}.progress", identity.account));
             PathBuf::from(name)
-        });
-        Ledger::open(&path, &identity.with_order(self.sorts(scanned)))
+        })
     }
 }
 
@@ -512,9 +523,7 @@ pub(super) fn request_id(digest: &[u8; 32], part: &str, number: u64) -> RequestI
 
 /// A request id as the wire has it.
 pub(super) fn uuid_text(request_id: RequestId) -> String {
-    let text = format!("{:032x}", request_id.0);
-    let [a, b, c, d, e] = [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| &text[part]);
-    format!("{a}-{b}-{c}-{d}-{e}")
+    anchorhold_proto::text::uuid_text(request_id.0)
 }
 
 /// A batch of rows: what one request creates.

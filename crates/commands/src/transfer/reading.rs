@@ -26,7 +26,8 @@ Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an
 Case and blanks or brackets between the words do not count: `Height (m)` is height_m.
 Everything else becomes a property under its own name; empty values are left out. Rename by
 --column, such as --column latitude=Y --column longitude=X.
-The delimiter, decimal commas, title rows, the encoding and gzip are detected. GeoJSON positions
+The delimiter, decimal commas, title rows and gzip are detected. Text must be UTF-8, or UTF-16 with
+a byte-order mark, unless --encoding or an XML declaration names its encoding. GeoJSON positions
 come from the geometry, which must be a Point. KML and KMZ give their placemarks, and GPX its
 waypoints. `--dry-run -o json` shows what would be stored.
 
@@ -54,8 +55,8 @@ pub(super) struct ReadingArgs {
     /// Ignore these columns; a final * matches any ending
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', help_heading = HEADING)]
     drop: Vec<String>,
-    /// The encoding of a file without a byte-order mark, such as windows-1250 or shift_jis [default:
-    /// utf-8, else windows-1252]
+    /// The encoding of a file without a byte-order mark, such as windows-1252 or shift_jis. Rows with
+    /// other bytes are then bad rows [default: utf-8, and other bytes refuse the file]
     #[arg(long, value_name = "NAME", value_parser = encoding, help_heading = HEADING)]
     encoding: Option<&'static Encoding>,
     /// The decimal mark of numbers such as 1,234 and 1.234 [default: that of the file's other numbers]

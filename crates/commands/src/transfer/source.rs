@@ -1,12 +1,12 @@
 //! The input of an import, which is read several times: a file, a pipe, or bytes in the binary.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Cursor, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt as _, FileTypeExt as _};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use anchorhold_files::{Error, FileFormat, Options};
+use anchorhold_files::{Error, FileFormat, Input, Options};
 use anyhow::Context as _;
 
 use crate::context::exit::{Exit, Failure};
@@ -22,7 +22,7 @@ pub struct Source {
     /// Whether it is a pipe, beside which no checkpoint can lie.
     pub(crate) is_pipe: bool,
     /// Reads from the beginning, each time it is called.
-    pub(crate) open: Box<dyn Fn() -> io::Result<Box<dyn Read>> + Send + Sync>,
+    pub(crate) open: Box<dyn Fn() -> io::Result<Box<dyn Input>> + Send + Sync>,
 }
 
 impl Source {
@@ -51,14 +51,14 @@ impl Source {
             }
             Ok(_) | Err(_) => {
                 let path = path.to_owned();
-                let open = move || Ok(Box::new(File::open(&path)?) as Box<dyn Read>);
+                let open = move || Ok(Box::new(File::open(&path)?) as Box<dyn Input>);
                 Ok(Self { name, options, maps: None, is_pipe: false, open: Box::new(open) })
             }
         }
     }
 
     pub fn of_bytes(name: &str, bytes: &'static [u8], options: Options) -> Self {
-        let open = move || Ok(Box::new(bytes) as Box<dyn Read>);
+        let open = move || Ok(Box::new(Cursor::new(bytes)) as Box<dyn Input>);
         Self { name: name.to_owned(), options, maps: None, is_pipe: false, open: Box::new(open) }
     }
 
@@ -66,7 +66,7 @@ impl Source {
         let copy = tempfile::tempfile().with_context(cannot_copy)?;
         let spool = Arc::new(Mutex::new(Spool { pipe: Some(pipe), copy, length: 0 }));
         let open =
-            move || Ok(Box::new(Replay { spool: Arc::clone(&spool), at: 0 }) as Box<dyn Read>);
+            move || Ok(Box::new(Replay { spool: Arc::clone(&spool), at: 0 }) as Box<dyn Input>);
         Ok(Self { name, options, maps: None, is_pipe: true, open: Box::new(open) })
     }
 
@@ -120,6 +120,22 @@ impl Read for Replay {
     }
 }
 
+impl Seek for Replay {
+    /// Reads the pipe to its end first.
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let at = self.at;
+        self.at = self.spool.lock().unwrap_or_else(PoisonError::into_inner).length;
+        io::copy(self, &mut io::sink())?;
+        let target = match to {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::Current(offset) => at.checked_add_signed(offset),
+            SeekFrom::End(offset) => self.at.checked_add_signed(offset),
+        };
+        self.at = target.ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.at)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,5 +146,19 @@ mod tests {
         let source = Source::of_pipe("pipe".to_owned(), pipe, Options::default()).unwrap();
         let read = |count| io::read_to_string((source.open)().unwrap().take(count)).unwrap();
         assert_eq!([4, 2, 99, 99].map(read), ["0123", "01", "0123456789", "0123456789"]);
+    }
+
+    #[test]
+    fn a_pipe_is_read_in_any_order() {
+        let pipe = Box::new(&b"0123456789"[..]);
+        let source = Source::of_pipe("pipe".to_owned(), pipe, Options::default()).unwrap();
+        let mut input = (source.open)().unwrap();
+        let read = |to| {
+            input.seek(to).unwrap();
+            io::read_to_string(input.by_ref().take(2)).unwrap()
+        };
+        let places =
+            [SeekFrom::End(-3), SeekFrom::Start(1), SeekFrom::Current(2), SeekFrom::End(1)];
+        assert_eq!(places.map(read), ["78", "12", "56", ""]);
     }
 }

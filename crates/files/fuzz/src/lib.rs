@@ -1,8 +1,8 @@
 //! What must hold for any file, however damaged.
 
-use std::io::Read;
+use std::io::Cursor;
 
-use anchorhold_files::{Error, FileFormat, Options, Reader, Row, survey};
+use anchorhold_files::{Error, FileFormat, Input, Options, Reader, Row, survey};
 
 /// Reads a file as `import` does. Its length chooses the flags, so that a corpus stays plain files.
 ///
@@ -17,7 +17,7 @@ pub fn check(bytes: &[u8], formats: &[FileFormat], list: &str) {
         options.mapping.updates = true;
         options.mapping.columns.push(("alias".to_owned(), "name".to_owned()));
     }
-    let open = || Ok(Box::new(bytes) as Box<dyn Read>);
+    let open = || Ok(Box::new(Cursor::new(bytes)) as Box<dyn Input>);
     let read = survey(open, &options, |rows| rows.collect::<Result<Vec<Row>, Error>>());
     let (rows, survey) = match read {
         Ok(read) => read,
@@ -25,7 +25,8 @@ pub fn check(bytes: &[u8], formats: &[FileFormat], list: &str) {
     };
     survey.notices.iter().for_each(|notice| check_message(notice));
     rows.iter().filter_map(|row| row.anchor.as_ref().err()).for_each(|it| check_message(it));
-    let mut again = Reader::new(Box::new(bytes), &options, &survey.plan).expect("it was opened");
+    let mut again =
+        Reader::new(Box::new(Cursor::new(bytes)), &options, &survey.plan).expect("it was opened");
     assert!(again.by_ref().map(Result::ok).eq(rows.into_iter().map(Some)));
     assert_eq!(again.digest(), survey.digest);
 }

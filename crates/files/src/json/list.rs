@@ -180,7 +180,11 @@ impl List {
             if open.is_list {
                 return Ok(Some((open.path.clone(), true)));
             }
-            let name: String = serde_json::from_slice(&read_name(text)?).unwrap_or_default();
+            let (line, name) = (text.line, read_name(text)?);
+            if open.is_keyed && str::from_utf8(&name).is_err() {
+                return Err(text.undecodable_line(line));
+            }
+            let name: String = serde_json::from_slice(&name).unwrap_or_default();
             if open.is_keyed {
                 self.key = Some(name);
                 return Ok(Some((open.path.clone(), true)));

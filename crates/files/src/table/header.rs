@@ -76,8 +76,7 @@ impl Header {
             raw[at..at + header.lines].iter().any(|it| str::from_utf8(it).is_err());
         let length = raw[..at + header.lines].iter().map(|line| line.len()).sum();
         if is_undecodable {
-            let problem = format!("line {} is not {} text", at + 1, text.encoding().name());
-            return Err(Error::unsettled(problem, "name the file's encoding with --encoding"));
+            return Err(text.undecodable_line(at as u64 + 1));
         }
         text.consume(length);
         Ok(header)

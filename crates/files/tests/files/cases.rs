@@ -136,12 +136,13 @@ fn decimal_commas_are_read() {
 }
 
 #[test]
-fn a_file_that_is_not_utf8_is_windows_1252_unless_the_user_knows_better() {
+fn a_file_that_is_not_utf8_needs_the_name_of_its_encoding() {
     let second = "3: 45.7642 4.8359 219 name=Pont";
     case("11")
+        .fails_with(&["line 2 is not UTF-8", "--encoding windows-1252"])
+        .encoding("windows-1252")
         .gives(&["2: 45.764 4.8357 220 name=Café façade", second])
-        .says("Windows-1252: if \"Café façade\" is wrong")
-        .dialect(|it| it.encoding = encoding("cp1251").ok())
+        .encoding("cp1251")
         .gives(&["2: 45.764 4.8357 220 name=Cafй faзade", second])
         .says_nothing();
 }
@@ -152,14 +153,15 @@ fn every_case_is_the_same_with_a_byte_order_mark_other_line_ends_gzip_or_no_name
     for path in paths() {
         let (format, bytes) = (FileFormat::of(&path), std::fs::read(&path).unwrap());
         let text = encoding("latin1").unwrap().decode(&bytes).0.replace("\r\n", "\n");
-        let expected = rows(file(format, &bytes));
-        assert_eq!(rows(file(None, &bytes)), expected, "{path:?}");
-        let (head, tail) = bytes.split_at(20);
+        let expected = rows(file(format, &bytes).encoding("latin1"));
+        assert_eq!(rows(file(None, &bytes).encoding("latin1")), expected, "{path:?}");
+        let unmarked = file(format, utf16(&text, u16::to_le_bytes, false));
+        assert_eq!(rows(unmarked.encoding("utf-16le")), expected, "{path:?}");
+        let (head, tail) = text.as_bytes().split_at(20);
         let variants = [
             format!("\u{feff}{text}").into_bytes(),
             utf16(&text, u16::to_le_bytes, true),
             utf16(&text, u16::to_be_bytes, true),
-            utf16(&text, u16::to_le_bytes, false),
             text.replace('\n', "\r\n").into_bytes(),
             text.replace('\n', "\r").into_bytes(),
             text.trim_end().into(),

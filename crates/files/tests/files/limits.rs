@@ -1,11 +1,12 @@
 //! Endless input: how much of it is read before a refusal, or ahead of a row.
 
 use std::cell::Cell;
-use std::io::Read;
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
 
 use anchorhold_files::FileFormat::{Csv, Geojson, Gpx, Kml, Ndjson};
 use anchorhold_files::{
-    FileFormat, NESTING_MAX, Options, Plan, RECORD_BYTES_MAX, Reader, SKIPPED_BYTES_MAX, survey,
+    FileFormat, Input, NESTING_MAX, Options, Plan, RECORD_BYTES_MAX, Reader, SKIPPED_BYTES_MAX,
+    survey,
 };
 
 use crate::{geojson, ndjson};
@@ -32,13 +33,19 @@ impl Read for Endless<'_> {
     }
 }
 
+impl Seek for Endless<'_> {
+    fn seek(&mut self, _: SeekFrom) -> std::io::Result<u64> {
+        Err(ErrorKind::NotSeekable.into())
+    }
+}
+
 #[track_caller]
 fn check_refusal(format: FileFormat, start: &str, repeated: &str, words: &str, bytes_max: usize) {
     let (taken, repeated) = (Cell::new(0), repeated.repeat(1_000));
     let endless =
         || Endless { rest: start.as_bytes(), repeated: repeated.as_bytes(), taken: &taken };
     let options = Options { format: Some(format), ..Options::default() };
-    let open = || Ok(Box::new(endless()) as Box<dyn Read>);
+    let open = || Ok(Box::new(endless()) as Box<dyn Input>);
     let error = survey(open, &options, |rows| rows.try_for_each(|row| row.map(drop))).unwrap_err();
     assert!(error.to_string().contains(words), "{start}: {error}");
     assert!(taken.get() <= bytes_max + BUFFERS_BYTES, "{start}: {} bytes", taken.get());

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that unwraps says where it failed")]
 
 mod cases;
+mod encodings;
 mod tables;
 mod json;
 mod markup;
@@ -17,10 +18,11 @@ mod round_trip;
 mod mutation;
 
 use std::fmt::Write as _;
-use std::io::Read;
+use std::io::{Cursor, Read as _};
 
 use anchorhold_files::{
-    AnchorRecord, Dialect, Error, FileFormat, Mapping, Options, Row, Survey, survey,
+    AnchorRecord, Dialect, Error, FileFormat, Input, Mapping, Options, Row, Survey, encoding,
+    survey,
 };
 
 /// A file and the options that it is read with.
@@ -60,9 +62,16 @@ impl File {
         self.mapping(|mapping| mapping.columns.push((field.to_owned(), name.to_owned())))
     }
 
+    fn encoding(self, label: &str) -> Self {
+        self.dialect(|dialect| dialect.encoding = Some(encoding(label).unwrap()))
+    }
+
+    fn open(&self) -> Box<dyn Input + '_> {
+        Box::new(Cursor::new(&self.bytes))
+    }
+
     fn read(&self) -> Result<(Vec<Row>, Survey), Error> {
-        let open = || Ok(Box::new(&self.bytes[..]) as Box<dyn Read>);
-        survey(open, &self.options, |rows| rows.collect())
+        survey(|| Ok(self.open()), &self.options, |rows| rows.collect())
     }
 
     /// Checks each row: `LINE: ANCHOR` must be equal, and `LINE! WORDS` must be a problem with these words.

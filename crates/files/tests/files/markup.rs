@@ -1,10 +1,12 @@
 //! KML, KMZ and GPX.
 
-use std::io::{Read, Write as _};
+use std::io::{Cursor, Seek, Write};
 
-use anchorhold_files::{FileFormat, Options, RECORD_BYTES_MAX, survey};
+use anchorhold_files::{FileFormat, RECORD_BYTES_MAX};
+use flate2::Compression;
 use flate2::write::DeflateEncoder;
-use flate2::{Compression, Crc};
+use zip::write::SimpleFileOptions;
+use zip::{CompressionMethod, ZipWriter};
 
 use crate::{File, file, gzip, utf16};
 
@@ -41,32 +43,32 @@ pub(crate) struct Packing {
 
 const USUAL: Packing = Packing { is_deflated: true, is_streamed: false };
 
-fn entry_header(name: &str, packing: Packing, sizes: [u32; 3]) -> Vec<u8> {
-    let (flags, method) = (u8::from(packing.is_streamed) * 8, u8::from(packing.is_deflated) * 8);
-    let mut bytes = [b"PK\x03\x04", &[20, 0, flags, 0, method, 0, 0, 0, 0, 0][..]].concat();
-    bytes.extend(sizes.into_iter().flat_map(u32::to_le_bytes));
-    bytes.extend([u8::try_from(name.len()).unwrap(), 0, 0, 0]);
-    bytes.extend(name.bytes());
+const STORED: Packing = Packing { is_deflated: false, is_streamed: false };
+
+pub(crate) fn zip<T: AsRef<[u8]>>(files: &[(&str, T)], packing: Packing) -> Vec<u8> {
+    fn write<W: Write + Seek>(mut zip: ZipWriter<W>, files: &[(&str, &[u8])], packing: Packing) {
+        let method = match packing.is_deflated {
+            true => CompressionMethod::Deflated,
+            false => CompressionMethod::Stored,
+        };
+        for (name, contents) in files {
+            zip.start_file(name, SimpleFileOptions::DEFAULT.compression_method(method)).unwrap();
+            zip.write_all(contents).unwrap();
+        }
+        zip.finish().unwrap();
+    }
+    let files = Vec::from_iter(files.iter().map(|(name, contents)| (*name, contents.as_ref())));
+    let mut bytes = Vec::new();
+    match packing.is_streamed {
+        true => write(ZipWriter::new_stream(&mut bytes), &files, packing),
+        false => write(ZipWriter::new(Cursor::new(&mut bytes)), &files, packing),
+    }
     bytes
 }
 
-/// An archive up to the start of its central directory.
-pub(crate) fn zip(files: &[(&str, &str)], packing: Packing) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for (name, text) in files {
-        let (mut crc, mut encoder) = (Crc::new(), DeflateEncoder::new(vec![], Compression::fast()));
-        crc.update(text.as_bytes());
-        encoder.write_all(text.as_bytes()).unwrap();
-        let packed = if packing.is_deflated { encoder.finish().unwrap() } else { (*text).into() };
-        let sizes = [crc.sum(), packed.len().try_into().unwrap(), crc.amount()];
-        bytes.extend(entry_header(name, packing, if packing.is_streamed { [0; 3] } else { sizes }));
-        bytes.extend(packed);
-        if packing.is_streamed {
-            bytes.extend(b"PK\x07\x08");
-            bytes.extend(sizes.into_iter().flat_map(u32::to_le_bytes));
-        }
-    }
-    [&bytes[..], b"PK\x01\x02"].concat()
+/// Where each entry of the central directory begins.
+fn directory(archive: &[u8]) -> Vec<usize> {
+    (0..archive.len()).filter(|at| archive[*at..].starts_with(b"PK\x01\x02")).collect()
 }
 
 fn kml(inner: &str) -> File {
@@ -137,7 +139,7 @@ fn an_archive_is_read_however_it_is_packed_and_refused_if_it_is_cut_or_changed()
         for length in (4..bytes.len()).step_by(7) {
             file(None, &bytes[..length]).fails_with(&["truncated or damaged"]);
         }
-        let at = bytes.len() - 40;
+        let at = directory(&bytes)[0] - 36;
         bytes[at] ^= 1;
         file(None, &bytes).fails_with(&["truncated or damaged"]);
     }
@@ -152,7 +154,7 @@ fn links_and_whatever_else_is_left_out_are_reported() {
         "\u{feff}<?xml version='1.0'?><kml>{}</kml>",
         point("<coordinates>2,1</coordinates>")
     );
-    file(None, zip(&[("doc.kml", &main), ("layers/a.kml", &layer), ("more.kmz", "")], USUAL))
+    file(None, zip(&[("doc.kml", &*main), ("layers/a.kml", &layer), ("more.kmz", "")], USUAL))
         .gives(&["2: 1 2 0"])
         .says("themselves: \"../b.kml\", \"https://maps.example/c.kml\"")
         .says("1 GroundOverlay left out")
@@ -188,7 +190,7 @@ fn damaged_xml_entities_and_deep_nesting_are_refused() {
 }
 
 #[test]
-fn an_archive_that_inflates_to_gigabytes_is_refused_after_its_first_kilobytes() {
+fn an_archive_that_inflates_to_gigabytes_is_refused() {
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::best());
     encoder.write_all(format!("<kml>{}", " ".repeat(1 << 20)).as_bytes()).unwrap();
     encoder.flush().unwrap();
@@ -197,21 +199,49 @@ fn an_archive_that_inflates_to_gigabytes_is_refused_after_its_first_kilobytes() 
     encoder.flush().unwrap();
     let (first, mebibyte) = encoder.get_ref().split_at(start);
     let packed = [first, &mebibyte.repeat(3 << 10)].concat();
-    let (size, streamed) =
-        (packed.len().try_into().unwrap(), Packing { is_streamed: true, ..USUAL });
-    let headers = [
-        (entry_header("doc.kml", USUAL, [0, size, 3 << 30]), "256 MiB"),
-        (entry_header("doc.kml", USUAL, [0, size, 100]), "200 times"),
-        (entry_header("doc.kml", streamed, [0; 3]), "200 times"),
-        (entry_header("a.png", streamed, [0; 3]), "200 times"),
+    let cases = [
+        ("doc.kml", 3 << 30, &packed[..], "inflates to more than 256 MiB"),
+        ("doc.kml", 16 << 20, &packed[..16 << 10], "inflates to more than 200 times"),
+        ("doc.kml", 100, &packed[..], "truncated or damaged"),
+        ("a.png", 3 << 30, &packed[..], "without a KML file"),
     ];
-    for (header, limit) in headers {
-        // Reading on would find it truncated.
-        let open = || Ok(Box::new(header.chain(&packed[..]).take(16 << 10)) as Box<dyn Read>);
-        let error = survey(open, &Options::default(), |rows| rows.try_for_each(|it| it.map(drop)));
-        let error = error.unwrap_err().to_string();
-        assert!(error.contains("inflates to more than") && error.contains(limit), "{error}");
+    for (name, size, packed, problem) in cases {
+        let mut bytes = zip(&[(name, packed)], STORED);
+        // The directory now says that the file is deflated, and has this size.
+        let entry = bytes.len() - 22 - name.len() - 46;
+        bytes[entry + 10] = 8;
+        bytes[entry + 24..][..4].copy_from_slice(&u32::to_le_bytes(size));
+        file(None, bytes).fails_with(&[problem]);
     }
+}
+
+#[test]
+fn archives_of_another_writer_are_read() {
+    let seeds = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/seeds/zip")).unwrap();
+    let read = |path| file(None, std::fs::read(path).unwrap()).read().unwrap().0;
+    let rows = Vec::from_iter(seeds.map(|entry| read(entry.unwrap().path())));
+    assert!(rows.len() == 4 && rows.iter().all(|it| !it.is_empty() && *it == rows[0]));
+}
+
+#[test]
+fn the_digest_of_an_archive_is_that_of_its_kml_files_as_they_are_stored() {
+    // More than is unpacked in memory.
+    let second = format!("<kml><!--{}--></kml>", "x".repeat(5 << 20));
+    let mut bytes = zip(&[("b.kml", KML), ("a.kml", &second)], STORED);
+    let [first, last] = directory(&bytes)[..] else { panic!("there are two files") };
+    bytes[first..2 * last - first].rotate_left(last - first);
+    let digest = |file: File| file.gives(&KML_ROWS).read().unwrap().1.digest;
+    assert_eq!(digest(file(None, bytes)), digest(file(None, format!("{KML}{second}"))));
+}
+
+#[test]
+fn an_encrypted_file_and_a_repeated_name_are_reported() {
+    let mut bytes = zip(&[("a.kml", "<kml/>"), ("b.kml", KML)], USUAL);
+    let last = directory(&bytes)[1];
+    bytes[last + 46] = b'a';
+    file(None, &bytes).gives(&KML_ROWS).says("several files of one name");
+    bytes[last + 8] |= 1;
+    file(None, &bytes).fails_with(&["a.kml in the ZIP archive is encrypted"]);
 }
 
 #[test]

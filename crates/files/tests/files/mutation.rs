@@ -58,10 +58,13 @@ fn a_mutated_file_gives_an_error_or_the_same_rows_in_each_pass() {
         (0..rng.random_range(1..4)).for_each(|_| mutate(&mut rng, &mut bytes));
         if bytes.starts_with(b"<") && rng.random() {
             let packing = Packing { is_deflated: rng.random(), is_streamed: rng.random() };
-            bytes = zip(&[("a.png", "x"), ("doc.kml", &String::from_utf8_lossy(&bytes))], packing);
+            bytes = zip(&[("a.png", "x"), ("doc.kml", &*String::from_utf8_lossy(&bytes))], packing);
             (0..rng.random_range(0..2)).for_each(|_| mutate(&mut rng, &mut bytes));
         }
         let mut file = file(Some(format).filter(|_| rng.random_ratio(1, 4)), bytes);
+        if rng.random_ratio(1, 4) {
+            file = file.encoding(["utf-8", "windows-1250", "shift_jis"].choose(&mut rng).unwrap());
+        }
         file.options.dialect.plain_quotes = rng.random_ratio(1, 8);
         file.options.dialect.ragged_rows = rng.random_ratio(1, 8);
         file.options.dialect.header = rng.random_ratio(1, 16).then(|| "a,lat,lon".to_owned());
@@ -72,7 +75,7 @@ fn a_mutated_file_gives_an_error_or_the_same_rows_in_each_pass() {
             continue;
         };
         let plan: &Plan = &survey.plan;
-        let mut again = Reader::new(Box::new(&file.bytes[..]), &file.options, plan).unwrap();
+        let mut again = Reader::new(file.open(), &file.options, plan).unwrap();
         assert!(again.by_ref().map(Result::unwrap).eq(rows.clone()), "seed {seed}");
         assert_eq!(again.digest(), survey.digest, "seed {seed}");
         for row in rows {

@@ -15,7 +15,7 @@ pub(crate) const FORMATS: [FileFormat; 4] =
 /// What hostile text is made of.
 #[rustfmt::skip]
 const PIECES: &[&str] = &[
-    "", " ", "\t", "\r", "\n", "\r\n", "\0", "\u{1a}", "\u{1e}", "\u{feff}", "\u{2028}", "\u{a0}", "'",
+    "", " ", "\t", "\r", "\n", "\r\n", "\0", "\u{1a}", "\u{1e}", "\u{feff}", "\u{fffd}", "\u{2028}", "\u{a0}", "'",
     "\"", "\\", "=", "+", "-", "@", ";", ",", "|", "#", "[", "]", "{", "}", "é", "😀", "1,5", "1.10",
     "null", "NA", "{\"a\":1}", "[\"a\"]", "{'a'", "\n1,2,3\n", "id", "ID", "etag", "lat", "long",
     "Height (m)", "height_m", "altitude", "elevation_ft", "X", "Y", "x", "space", "tags", "properties",

@@ -93,10 +93,15 @@ fn a_mark_before_three_digits_follows_the_other_numbers_or_the_flag() {
 fn the_encoding_is_that_of_the_whole_file() {
     let mut late = format!("lat,lon,a\n{}", "1,2,x\n".repeat(20_000)).into_bytes();
     late.extend(b"1,2,\x80\n");
-    let last = csv(late).read().unwrap().0.pop().unwrap();
+    let late = csv(late).fails_with(&["line 20002 is not UTF-8"]).encoding("windows-1252");
+    let last = late.read().unwrap().0.pop().unwrap();
     assert_eq!(last.anchor.unwrap().properties["a"], "€");
-    csv(b"lat,lon,H\xf6he\n1,2,3\n").column("height_m", "Höhe").gives(&["2: 1 2 3"]);
-    csv(b"lat,lon,a\n1,2,\xc3\xa9\n1,2,\xe9\n").gives(&["2: 1 2 0 a=é", "3! not UTF-8"]);
+    let german = csv(b"lat,lon,H\xf6he\n1,2,3\n").encoding("windows-1252");
+    german.column("height_m", "Höhe").gives(&["2: 1 2 3"]);
+    csv(b"lat,lon,a\n1,2,\xc3\xa9\n1,2,\xe9\n")
+        .fails_with(&["line 3 is not UTF-8"])
+        .encoding("utf-8")
+        .gives(&["2: 1 2 0 a=é", "3! not UTF-8"]);
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn anchor(text: &str) -> v1::Anchor {
 fn apply(changes: File, stored: &v1::Anchor) -> (v1::Anchor, Coverage, v1::Anchor) {
     let changes = changes.mapping(|it| it.updates = true);
     let plan = changes.read().unwrap().1.plan;
-    let mut reader = Reader::new(Box::new(&changes.bytes[..]), &changes.options, &plan).unwrap();
+    let mut reader = Reader::new(changes.open(), &changes.options, &plan).unwrap();
     let row = reader.next().unwrap().unwrap().anchor.unwrap();
     let merged = reader.coverage().merge(&row, stored, &changes.options.mapping);
     (row, reader.coverage().clone(), merged)
