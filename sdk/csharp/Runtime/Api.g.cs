@@ -70,9 +70,9 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("featureMap")] public FeatureMapSummary? FeatureMap { get; set; }
         /// <summary>The client's own id for it, unique in the account: 1 to 128 bytes, case-sensitive, without control characters and without white space at either end. Empty means none. Fixed at creation; free again once the anchor is deleted or has expired. Wherever a request names an existing anchor by id, `alias:` followed by the alias names it too.</summary>
         [Preserve, JsonProperty("alias")] public string Alias { get; set; } = "";
-        /// <summary>Who may see it: at most 16 entries, each `creator` or `group:NAME` with a name of 1 to 64 bytes. Empty means everybody. Otherwise a token sees it only if its subject is the creator or it has one of the groups; API keys see every anchor. A token that creates it gets its subject as `creator`. Only the creator or an API key changes it. Returned sorted. Release 0.2.0 ignores this field over gRPC and stores a public anchor: first check that GetServerInfo lists the feature `format-4`.</summary>
+        /// <summary>Who may see it: at most 16 entries, each `creator` or `group:NAME` with a name of 1 to 64 bytes. Empty means everybody. Otherwise a token sees it only if its subject is the creator or it has one of the groups; API keys see every anchor. A token that creates it gets its subject as `creator`. Only the creator or an API key changes it. Returned sorted.</summary>
         [Preserve, JsonProperty("audience")] public List<string> Audience { get; set; } = new();
-        /// <summary>Where it is relative to other anchors: at most 8 links, each to another anchor. Localize then places it when it finds one of those, and the reverse. Returned sorted by `anchor_id`. Needs the feature `format-4`, as `audience` does.</summary>
+        /// <summary>Where it is relative to other anchors: at most 8 links, each to another anchor. Localize then places it when it finds one of those, and the reverse. Returned sorted by `anchor_id`.</summary>
         [Preserve, JsonProperty("links")] public List<Link> Links { get; set; } = new();
     }
 
@@ -315,7 +315,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("region")] public Region? Region { get; set; }
         /// <summary>Only anchors that pass.</summary>
         [Preserve, JsonProperty("filter")] public Filter? Filter { get; set; }
-        /// <summary>Groups by `creator` or by `properties.KEY`. Empty means no such groups. No key needs quotes, but it may have them as in an expression. Release 0.7.0 takes the quotes as a part of the key: leave them out unless GetServerInfo lists `format-9`.</summary>
+        /// <summary>Groups by `creator` or by `properties.KEY`. Empty means no such groups. No key needs quotes, but it may have them as in an expression.</summary>
         [Preserve, JsonProperty("groupBy")] public string GroupBy { get; set; } = "";
         /// <summary>Groups by the Web Mercator tiles of this zoom, [0, 24], and counts only anchors on Earth. Those beyond 85.05 degrees of latitude belong to the first or last row of tiles. Not with `group_by`.</summary>
         [Preserve, JsonProperty("tileZoom")] public uint? TileZoom { get; set; }
@@ -371,9 +371,9 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("lifetime")] public TimeSpan? Lifetime { get; set; }
         /// <summary>Confines it. Unset means the whole account.</summary>
         [Preserve, JsonProperty("scope")] public TokenScope? Scope { get; set; }
-        /// <summary>In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does. Needs a finalized cluster. A release without this field fails for the missing `subject`, and signs nothing.</summary>
+        /// <summary>In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does.</summary>
         [Preserve, JsonProperty("ownSubject")] public string OwnSubject { get; set; } = "";
-        /// <summary>The groups whose restricted anchors it sees: at most 100 names of 1 to 64 bytes. Needs a finalized cluster.</summary>
+        /// <summary>The groups whose restricted anchors it sees: at most 100 names of 1 to 64 bytes.</summary>
         [Preserve, JsonProperty("groups")] public List<string> Groups { get; set; } = new();
     }
 
@@ -437,7 +437,7 @@ namespace Anchorhold.Api
         RootSift = 1,
         /// <summary>32 bytes: 256 bits, in OpenCV's order.</summary>
         Orb = 2,
-        /// <summary>64 signed bytes: 127 times the unit vector that the network ALIKED-t16 gives for the image, turned upright and scaled to a longer side of 640 pixels. Keypoints are those of the image as the camera describes it. Localize, and a map whose first part has this kind, need the feature `format-4`.</summary>
+        /// <summary>64 signed bytes: 127 times the unit vector that the network ALIKED-t16 gives for the image, turned upright and scaled to a longer side of 640 pixels. Keypoints are those of the image as the camera describes it.</summary>
         AlikedT16 = 3,
     }
 
@@ -510,13 +510,13 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("tagsAll")] public List<string> TagsAll { get; set; } = new();
         /// <summary>Tags of which the anchor must have at least one, if any are given. At most 32.</summary>
         [Preserve, JsonProperty("tagsAny")] public List<string> TagsAny { get; set; } = new();
-        /// <summary>The creator that the anchor must have, at most 128 bytes. Empty means any. Release 0.2.0 ignores this field over gRPC: first check that GetServerInfo lists the feature `format-4`.</summary>
+        /// <summary>The creator that the anchor must have, at most 128 bytes. Empty means any.</summary>
         [Preserve, JsonProperty("creator")] public string Creator { get; set; } = "";
-        /// <summary>The id of an anchor that the anchor must have a link to. Empty means any. Needs `format-4` too.</summary>
+        /// <summary>The id of an anchor that the anchor must have a link to. Empty means any.</summary>
         [Preserve, JsonProperty("linkedTo")] public string LinkedTo { get; set; } = "";
-        /// <summary>The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map. A node of 0.4.0 ignores this field, and refuses it in JSON. No such node is left once GetServerInfo lists the feature `format-6`.</summary>
+        /// <summary>The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map.</summary>
         [Preserve, JsonProperty("featureMapFormat")] public string FeatureMapFormat { get; set; } = "";
-        /// <summary>A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority &gt; 3`. Empty means none. Release 0.6.0 ignores this field over gRPC, and then every anchor passes: first check that GetServerInfo lists the feature `format-8`. A comparison is a field, one of `=`, `!=`, `&lt;`, `&lt;=`, `&gt;`, `&gt;=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value in any case, and `FIELD IN ("A", "B")` tests for one of up to 100 values. These two need the feature `format-9`. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or a date, which means 00:00 UTC; a time without an offset is UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings.</summary>
+        /// <summary>A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority &gt; 3`. Empty means none. A comparison is a field, one of `=`, `!=`, `&lt;`, `&lt;=`, `&gt;`, `&gt;=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value in any case, and `FIELD IN ("A", "B")` tests for one of up to 100 values. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or a date, which means 00:00 UTC; a time without an offset is UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings.</summary>
         [Preserve, JsonProperty("expression")] public string Expression { get; set; } = "";
     }
 
@@ -558,7 +558,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("orientation")] public Quaternion? Orientation { get; set; }
     }
 
-    /// <summary>Everything between two parallels and two meridians. The edges belong to it. If `west_deg` is not greater than `east_deg`, both may be any finite longitudes, as a web map gives them. A width of 360 degrees or more covers all longitudes, and a smaller one is wrapped. Release 0.7.0 refuses longitudes beyond ±180.</summary>
+    /// <summary>Everything between two parallels and two meridians. The edges belong to it. If `west_deg` is not greater than `east_deg`, both may be any finite longitudes, as a web map gives them. A width of 360 degrees or more covers all longitudes, and a smaller one is wrapped.</summary>
     public sealed class GeoRectangle
     {
         /// <summary>Southern edge in degrees, [-90, 90].</summary>
@@ -668,7 +668,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
         /// <summary>As for CreateAnchor. With `feature_map`, a repetition also creates no other anchor after any time, as long as the first one exists with that map.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
-        /// <summary>A LandmarkMap that the device has built, in place of `frames` and `tracking_from_anchor`. The summary then has only what the map states. Needs the feature `format-5`.</summary>
+        /// <summary>A LandmarkMap that the device has built, in place of `frames` and `tracking_from_anchor`. The summary then has only what the map states.</summary>
         [Preserve, JsonProperty("featureMap")] public FeatureMap? FeatureMap { get; set; }
         /// <summary>With `feature_map`: the `view_arc_deg` of its summary, [0, 180].</summary>
         [Preserve, JsonProperty("viewArcDeg")] public uint ViewArcDeg { get; set; }
@@ -761,7 +761,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
         /// <summary>The `digest` that this page had before. If it still has it, the response leaves its anchors out. It may differ from page to page.</summary>
         [Preserve, JsonProperty("knownDigest")] public string? KnownDigest { get; set; }
-        /// <summary>`create_time` or `update_time`, optionally followed by ` desc`; equal times are ordered by ascending id. Empty orders by id. By `update_time`, an anchor that changes while pages are read can be repeated or missed. Release 0.6.0 ignores this field over gRPC: first check that GetServerInfo lists `format-8`.</summary>
+        /// <summary>`create_time` or `update_time`, optionally followed by ` desc`; equal times are ordered by ascending id. Empty orders by id. By `update_time`, an anchor that changes while pages are read can be repeated or missed.</summary>
         [Preserve, JsonProperty("orderBy")] public string OrderBy { get; set; } = "";
     }
 
@@ -776,7 +776,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads, in place of the one that this read had, to see nothing older than this answer.</summary>
         [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
-        /// <summary>Names the anchors of this page in their present state. Opaque. Set only for a page of 16 or more anchors with `filter.linked_to`, once GetServerInfo lists the feature `format-6`.</summary>
+        /// <summary>Names the anchors of this page in their present state. Opaque. Set only for a page of 16 or more anchors with `filter.linked_to`.</summary>
         [Preserve, JsonProperty("digest")] public string? Digest { get; set; }
     }
 
@@ -874,17 +874,17 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
         /// <summary>In the maps of the anchors that share the most of these radio ids, at most 1,024. Only one of anchors, position, radio is set.</summary>
         [Preserve, JsonProperty("radio")] public RadioIds? Radio { get; set; }
-        /// <summary>Anchors that are not searched, by id or alias, such as those that are resolved already; at most 256. They are neither results nor misses. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
+        /// <summary>Anchors that are not searched, by id or alias, such as those that are resolved already; at most 256. They are neither results nor misses.</summary>
         [Preserve, JsonProperty("skipIds")] public List<string> SkipIds { get; set; } = new();
-        /// <summary>Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
+        /// <summary>Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response.</summary>
         [Preserve, JsonProperty("omitInliers")] public bool OmitInliers { get; set; }
-        /// <summary>Fills `linked`, for an observation with `tracking_from_camera`. A node of 0.2.0 ignores this field, and refuses it in JSON.</summary>
+        /// <summary>Fills `linked`, for an observation with `tracking_from_camera`.</summary>
         [Preserve, JsonProperty("includeLinked")] public bool IncludeLinked { get; set; }
-        /// <summary>Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss. A node of 0.3.0 ignores this field, and refuses it in JSON: first check that GetServerInfo lists the feature `format-5`.</summary>
+        /// <summary>Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss.</summary>
         [Preserve, JsonProperty("firstSearchOnly")] public bool FirstSearchOnly { get; set; }
-        /// <summary>Only linked anchors that pass, such as those of one creator; its `linked_to` must be empty. A node of 0.3.0 ignores this field, and refuses it in JSON.</summary>
+        /// <summary>Only linked anchors that pass, such as those of one creator; its `linked_to` must be empty.</summary>
         [Preserve, JsonProperty("linkedFilter")] public Filter? LinkedFilter { get; set; }
-        /// <summary>The frame's time in seconds, on any clock of the device that does not go back; finite. With it, a tracked frame that has gravity and RootSIFT features or an image is solved together with `evidence`, which finds far more anchors. A node of 0.4.0 ignores this field and the next, and refuses them in JSON: first check that GetServerInfo lists the feature `format-6`.</summary>
+        /// <summary>The frame's time in seconds, on any clock of the device that does not go back; finite. With it, a tracked frame that has gravity and RootSIFT features or an image is solved together with `evidence`, which finds far more anchors.</summary>
         [Preserve, JsonProperty("timeS")] public double? TimeS { get; set; }
         /// <summary>The `evidence` of the last response, unchanged; at most 8,192 bytes. Requires `time_s`. Drop it when the tracking is reset or jumps.</summary>
         [Preserve, JsonProperty("evidence")] public byte[] Evidence { get; set; } = Array.Empty<byte>();
@@ -946,11 +946,11 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("mapShareInView")] public double MapShareInView { get; set; }
         /// <summary>Whether the pose is safe to show. False if it has few inliers, or could be one repeat off on a pattern such as wallpaper or tiles: try another frame, from closer by and with the anchor in its middle.</summary>
         [Preserve, JsonProperty("trusted")] public bool Trusted { get; set; }
-        /// <summary>How many keypoints agree with the pose. 0 from a node of 0.2.0: count `inlier_keypoints`.</summary>
+        /// <summary>How many keypoints agree with the pose.</summary>
         [Preserve, JsonProperty("inliers")] public uint Inliers { get; set; }
         /// <summary>For people: why the pose is not trusted, and what to do. Empty if it is trusted. May change.</summary>
         [Preserve, JsonProperty("warning")] public string Warning { get; set; } = "";
-        /// <summary>The part of the map in which the pose was found. Unset from a node of 0.2.0.</summary>
+        /// <summary>The part of the map in which the pose was found.</summary>
         [Preserve, JsonProperty("descriptorKind")] public DescriptorKind DescriptorKind { get; set; }
     }
 
@@ -1278,7 +1278,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("etag")] public string Etag { get; set; } = "";
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
-        /// <summary>For the anchor's FeatureMapSummary, as when a hosted map is copied. 0 means unknown. Ignored until GetServerInfo lists the feature `format-5`; a node of 0.3.0 refuses it in JSON.</summary>
+        /// <summary>For the anchor's FeatureMapSummary, as when a hosted map is copied. 0 means unknown.</summary>
         [Preserve, JsonProperty("landmarks")] public uint Landmarks { get; set; }
         /// <summary>The same, in whole degrees, [0, 180]. Used only with `landmarks`.</summary>
         [Preserve, JsonProperty("viewArcDeg")] public uint ViewArcDeg { get; set; }
@@ -1356,9 +1356,9 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("area")] public Circle? Area { get; set; }
         /// <summary>Those in the local space with this number. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
         [Preserve, JsonProperty("localSpace")] public uint? LocalSpace { get; set; }
-        /// <summary>Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
+        /// <summary>Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
         [Preserve, JsonProperty("knownIds")] public bool? KnownIds { get; set; }
-        /// <summary>As `known_ids`, but it may also download and extend those anchors' feature maps, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Must be true. Needs the feature `format-5`. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
+        /// <summary>As `known_ids`, but it may also download and extend those anchors' feature maps, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Must be true. Only one of area, localSpace, knownIds, knownIdsWithMaps is set.</summary>
         [Preserve, JsonProperty("knownIdsWithMaps")] public bool? KnownIdsWithMaps { get; set; }
     }
 
@@ -1477,7 +1477,7 @@ namespace Anchorhold.Api
         public static readonly Method<BatchDeleteAnchorsRequest, BatchDeleteAnchorsResponse> BatchDeleteAnchors = new("/anchorhold.v1.AnchorService/BatchDeleteAnchors", true);
         /// <summary>Reads many anchors. Each item succeeds or fails by itself, and is as fresh as a read of it alone. They are not seen at one moment: of two writes the later one may show and the earlier one not.</summary>
         public static readonly Method<BatchGetAnchorsRequest, BatchGetAnchorsResponse> BatchGetAnchors = new("/anchorhold.v1.AnchorService/BatchGetAnchors", false);
-        /// <summary>Counts the anchors that ListAnchors would list, in all or in groups. Each page covers a range of ids, so add up the pages: a group can be in several. A token for known ids cannot count. Needs the feature `format-8` of GetServerInfo.</summary>
+        /// <summary>Counts the anchors that ListAnchors would list, in all or in groups. Each page covers a range of ids, so add up the pages: a group can be in several. A token for known ids cannot count.</summary>
         public static readonly Method<CountAnchorsRequest, CountAnchorsResponse> CountAnchors = new("/anchorhold.v1.AnchorService/CountAnchors", false);
         /// <summary>Creates an anchor. Once acknowledged it is on disk on a majority of its shard's voters, in different zones while enough zones are up.</summary>
         public static readonly Method<CreateAnchorRequest, CreateAnchorResponse> CreateAnchor = new("/anchorhold.v1.AnchorService/CreateAnchor", true);
@@ -1497,7 +1497,7 @@ namespace Anchorhold.Api
         public static readonly Method<UpdateAnchorRequest, UpdateAnchorResponse> UpdateAnchor = new("/anchorhold.v1.AnchorService/UpdateAnchor", true);
         /// <summary>Triangulates a landmark map from tracked frames. Stores nothing: give the map to SetFeatureMap. Needs the role contributor. Takes seconds of CPU time, so give one attempt the whole deadline (60 s is ample; without one it gets the node's longest) and do not hedge it. Images need POST. Frames that give no map fail with TOO_LITTLE_MOTION, TOO_FEW_FEATURES or POSES_INCONSISTENT, whose messages an app can show. A busy node answers OVERLOADED.</summary>
         public static readonly Method<BuildMapRequest, BuildMapResponse> BuildMap = new("/anchorhold.v1.LocalizationService/BuildMap", false);
-        /// <summary>Builds a map as BuildMap does, and creates an anchor with it in one write: nobody sees the anchor without its map. A retry with the same request id gets the first anchor and keeps its map. Give it 60 s, and 1 s more for each 32 kB. Fails with NOT_FINALIZED until GetServerInfo lists the feature `format-4`.</summary>
+        /// <summary>Builds a map as BuildMap does, and creates an anchor with it in one write: nobody sees the anchor without its map. A retry with the same request id gets the first anchor and keeps its map. Give it 60 s, and 1 s more for each 32 kB.</summary>
         public static readonly Method<HostAnchorRequest, HostAnchorResponse> HostAnchor = new("/anchorhold.v1.LocalizationService/HostAnchor", true);
         /// <summary>Finds the camera's pose relative to the anchors that it sees. Finding none is no error: `misses` says why. A node that has too many calls waiting answers OVERLOADED with a retry time. Over Connect, an image needs POST: one in a GET is refused, because proxies log URLs.</summary>
         public static readonly Method<LocalizeRequest, LocalizeResponse> Localize = new("/anchorhold.v1.LocalizationService/Localize", false);
@@ -1505,13 +1505,13 @@ namespace Anchorhold.Api
         public static readonly Method<LocateRequest, LocateResponse> Locate = new("/anchorhold.v1.LocateService/Locate", false);
         /// <summary>Returns the shards that hold the caller's account, as this node knows them now.</summary>
         public static readonly Method<GetRoutesRequest, GetRoutesResponse> GetRoutes = new("/anchorhold.v1.RoutingService/GetRoutes", false);
-        /// <summary>Refuses a subject's tokens for a time, those of issuers too, and ends its watches. Its calls fail with SUBJECT_BLOCKED, and so does CreateToken for it. Needs an API key with the role owner, and a finalized cluster. An account blocks at most 10,000 subjects at once.</summary>
+        /// <summary>Refuses a subject's tokens for a time, those of issuers too, and ends its watches. Its calls fail with SUBJECT_BLOCKED, and so does CreateToken for it. Needs an API key with the role owner. An account blocks at most 10,000 subjects at once.</summary>
         public static readonly Method<BlockSubjectRequest, BlockSubjectResponse> BlockSubject = new("/anchorhold.v1.TokenService/BlockSubject", true);
-        /// <summary>Waits up to 2 s until every node has all revocations, blocks and erasures that were acknowledged before this call, and names the nodes that have not confirmed that. Needs an API key with the role owner, or an admin key. Nodes before 0.5.0 do not have it.</summary>
+        /// <summary>Waits up to 2 s until every node has all revocations, blocks and erasures that were acknowledged before this call, and names the nodes that have not confirmed that. Needs an API key with the role owner, or an admin key.</summary>
         public static readonly Method<ConfirmAccessRequest, ConfirmAccessResponse> ConfirmAccess = new("/anchorhold.v1.TokenService/ConfirmAccess", false);
         /// <summary>Signs a token. Needs an API key: a token cannot create another. The token is sent like a key, as metadata `authorization: Bearer &lt;token&gt;`, and ends when it expires or its key is revoked. The cluster keeps no record of it.</summary>
         public static readonly Method<CreateTokenRequest, CreateTokenResponse> CreateToken = new("/anchorhold.v1.TokenService/CreateToken", false);
-        /// <summary>Blocks a subject for at least 24 hours, and deletes the anchors that have it as their creator, expired ones too. It records the erasure, so that restores leave those anchors out; an account keeps its last 100,000 records. Call it again until `complete` is set. Needs an API key with the role owner, and a cluster whose GetServerInfo lists the feature `format-5`. With paired regions it waits up to 5 seconds for the copy, and then fails with ERASURE_NOT_COPIED.</summary>
+        /// <summary>Blocks a subject for at least 24 hours, and deletes the anchors that have it as their creator, expired ones too. It records the erasure, so that restores leave those anchors out; an account keeps its last 100,000 records. Call it again until `complete` is set. Needs an API key with the role owner. With paired regions it waits up to 5 seconds for the copy, and then fails with ERASURE_NOT_COPIED.</summary>
         public static readonly Method<EraseSubjectRequest, EraseSubjectResponse> EraseSubject = new("/anchorhold.v1.TokenService/EraseSubject", true);
         /// <summary>Withdraws the record of a subject's last erasure, so that restores bring back what that one deleted. Needs what EraseSubject needs.</summary>
         public static readonly Method<ForgetErasureRequest, ForgetErasureResponse> ForgetErasure = new("/anchorhold.v1.TokenService/ForgetErasure", true);

@@ -66,9 +66,9 @@ export interface Anchor {
   featureMap?: FeatureMapSummary;
   /** The client's own id for it, unique in the account: 1 to 128 bytes, case-sensitive, without control characters and without white space at either end. Empty means none. Fixed at creation; free again once the anchor is deleted or has expired. Wherever a request names an existing anchor by id, `alias:` followed by the alias names it too. */
   alias: string;
-  /** Who may see it: at most 16 entries, each `creator` or `group:NAME` with a name of 1 to 64 bytes. Empty means everybody. Otherwise a token sees it only if its subject is the creator or it has one of the groups; API keys see every anchor. A token that creates it gets its subject as `creator`. Only the creator or an API key changes it. Returned sorted. Release 0.2.0 ignores this field over gRPC and stores a public anchor: first check that GetServerInfo lists the feature `format-4`. */
+  /** Who may see it: at most 16 entries, each `creator` or `group:NAME` with a name of 1 to 64 bytes. Empty means everybody. Otherwise a token sees it only if its subject is the creator or it has one of the groups; API keys see every anchor. A token that creates it gets its subject as `creator`. Only the creator or an API key changes it. Returned sorted. */
   audience: string[];
-  /** Where it is relative to other anchors: at most 8 links, each to another anchor. Localize then places it when it finds one of those, and the reverse. Returned sorted by `anchor_id`. Needs the feature `format-4`, as `audience` does. */
+  /** Where it is relative to other anchors: at most 8 links, each to another anchor. Localize then places it when it finds one of those, and the reverse. Returned sorted by `anchor_id`. */
   links: Link[];
 }
 
@@ -283,7 +283,7 @@ export interface CountAnchorsRequest {
   region?: Region;
   /** Only anchors that pass. */
   filter?: Filter;
-  /** Groups by `creator` or by `properties.KEY`. Empty means no such groups. No key needs quotes, but it may have them as in an expression. Release 0.7.0 takes the quotes as a part of the key: leave them out unless GetServerInfo lists `format-9`. */
+  /** Groups by `creator` or by `properties.KEY`. Empty means no such groups. No key needs quotes, but it may have them as in an expression. */
   groupBy: string;
   /** Groups by the Web Mercator tiles of this zoom, [0, 24], and counts only anchors on Earth. Those beyond 85.05 degrees of latitude belong to the first or last row of tiles. Not with `group_by`. */
   tileZoom?: number;
@@ -335,9 +335,9 @@ export interface CreateTokenRequest {
   lifetime?: Duration;
   /** Confines it. Unset means the whole account. */
   scope?: TokenScope;
-  /** In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does. Needs a finalized cluster. A release without this field fails for the missing `subject`, and signs nothing. */
+  /** In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does. */
   ownSubject: string;
-  /** The groups whose restricted anchors it sees: at most 100 names of 1 to 64 bytes. Needs a finalized cluster. */
+  /** The groups whose restricted anchors it sees: at most 100 names of 1 to 64 bytes. */
   groups: string[];
 }
 
@@ -456,13 +456,13 @@ export interface Filter {
   tagsAll: string[];
   /** Tags of which the anchor must have at least one, if any are given. At most 32. */
   tagsAny: string[];
-  /** The creator that the anchor must have, at most 128 bytes. Empty means any. Release 0.2.0 ignores this field over gRPC: first check that GetServerInfo lists the feature `format-4`. */
+  /** The creator that the anchor must have, at most 128 bytes. Empty means any. */
   creator: string;
-  /** The id of an anchor that the anchor must have a link to. Empty means any. Needs `format-4` too. */
+  /** The id of an anchor that the anchor must have a link to. Empty means any. */
   linkedTo: string;
-  /** The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map. A node of 0.4.0 ignores this field, and refuses it in JSON. No such node is left once GetServerInfo lists the feature `format-6`. */
+  /** The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map. */
   featureMapFormat: string;
-  /** A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority > 3`. Empty means none. Release 0.6.0 ignores this field over gRPC, and then every anchor passes: first check that GetServerInfo lists the feature `format-8`. A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>`, `>=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value in any case, and `FIELD IN ("A", "B")` tests for one of up to 100 values. These two need the feature `format-9`. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or a date, which means 00:00 UTC; a time without an offset is UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings. */
+  /** A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority > 3`. Empty means none. A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>`, `>=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value in any case, and `FIELD IN ("A", "B")` tests for one of up to 100 values. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or a date, which means 00:00 UTC; a time without an offset is UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings. */
   expression: string;
 }
 
@@ -500,7 +500,7 @@ export interface GeoPose {
   orientation?: Quaternion;
 }
 
-/** Everything between two parallels and two meridians. The edges belong to it. If `west_deg` is not greater than `east_deg`, both may be any finite longitudes, as a web map gives them. A width of 360 degrees or more covers all longitudes, and a smaller one is wrapped. Release 0.7.0 refuses longitudes beyond ±180. */
+/** Everything between two parallels and two meridians. The edges belong to it. If `west_deg` is not greater than `east_deg`, both may be any finite longitudes, as a web map gives them. A width of 360 degrees or more covers all longitudes, and a smaller one is wrapped. */
 export interface GeoRectangle {
   /** Southern edge in degrees, [-90, 90]. */
   southDeg: number;
@@ -600,7 +600,7 @@ export interface HostAnchorRequest {
   trackingFromAnchor?: RigidTransform;
   /** As for CreateAnchor. With `feature_map`, a repetition also creates no other anchor after any time, as long as the first one exists with that map. */
   requestId: string;
-  /** A LandmarkMap that the device has built, in place of `frames` and `tracking_from_anchor`. The summary then has only what the map states. Needs the feature `format-5`. */
+  /** A LandmarkMap that the device has built, in place of `frames` and `tracking_from_anchor`. The summary then has only what the map states. */
   featureMap?: FeatureMap;
   /** With `feature_map`: the `view_arc_deg` of its summary, [0, 180]. */
   viewArcDeg: number;
@@ -686,7 +686,7 @@ export interface ListAnchorsRequest {
   read?: ReadOptions;
   /** The `digest` that this page had before. If it still has it, the response leaves its anchors out. It may differ from page to page. */
   knownDigest?: string;
-  /** `create_time` or `update_time`, optionally followed by ` desc`; equal times are ordered by ascending id. Empty orders by id. By `update_time`, an anchor that changes while pages are read can be repeated or missed. Release 0.6.0 ignores this field over gRPC: first check that GetServerInfo lists `format-8`. */
+  /** `create_time` or `update_time`, optionally followed by ` desc`; equal times are ordered by ascending id. Empty orders by id. By `update_time`, an anchor that changes while pages are read can be repeated or missed. */
   orderBy: string;
 }
 
@@ -700,7 +700,7 @@ export interface ListAnchorsResponse {
   serving?: ServingInfo;
   /** Give it to later reads, in place of the one that this read had, to see nothing older than this answer. */
   sessionToken: Base64;
-  /** Names the anchors of this page in their present state. Opaque. Set only for a page of 16 or more anchors with `filter.linked_to`, once GetServerInfo lists the feature `format-6`. */
+  /** Names the anchors of this page in their present state. Opaque. Set only for a page of 16 or more anchors with `filter.linked_to`. */
   digest?: string;
 }
 
@@ -790,17 +790,17 @@ export interface LocalizeRequest {
   read?: ReadOptions;
   /** In the maps of the anchors that share the most of these radio ids, at most 1,024. Only one of anchors, position, radio is set. */
   radio?: RadioIds;
-  /** Anchors that are not searched, by id or alias, such as those that are resolved already; at most 256. They are neither results nor misses. A node of 0.2.0 ignores this field, and refuses it in JSON. */
+  /** Anchors that are not searched, by id or alias, such as those that are resolved already; at most 256. They are neither results nor misses. */
   skipIds: string[];
-  /** Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response. A node of 0.2.0 ignores this field, and refuses it in JSON. */
+  /** Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response. */
   omitInliers: boolean;
-  /** Fills `linked`, for an observation with `tracking_from_camera`. A node of 0.2.0 ignores this field, and refuses it in JSON. */
+  /** Fills `linked`, for an observation with `tracking_from_camera`. */
   includeLinked: boolean;
-  /** Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss. A node of 0.3.0 ignores this field, and refuses it in JSON: first check that GetServerInfo lists the feature `format-5`. */
+  /** Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss. */
   firstSearchOnly: boolean;
-  /** Only linked anchors that pass, such as those of one creator; its `linked_to` must be empty. A node of 0.3.0 ignores this field, and refuses it in JSON. */
+  /** Only linked anchors that pass, such as those of one creator; its `linked_to` must be empty. */
   linkedFilter?: Filter;
-  /** The frame's time in seconds, on any clock of the device that does not go back; finite. With it, a tracked frame that has gravity and RootSIFT features or an image is solved together with `evidence`, which finds far more anchors. A node of 0.4.0 ignores this field and the next, and refuses them in JSON: first check that GetServerInfo lists the feature `format-6`. */
+  /** The frame's time in seconds, on any clock of the device that does not go back; finite. With it, a tracked frame that has gravity and RootSIFT features or an image is solved together with `evidence`, which finds far more anchors. */
   timeS?: number;
   /** The `evidence` of the last response, unchanged; at most 8,192 bytes. Requires `time_s`. Drop it when the tracking is reset or jumps. */
   evidence: Base64;
@@ -860,11 +860,11 @@ export interface LocalizedAnchor {
   mapShareInView: number;
   /** Whether the pose is safe to show. False if it has few inliers, or could be one repeat off on a pattern such as wallpaper or tiles: try another frame, from closer by and with the anchor in its middle. */
   trusted: boolean;
-  /** How many keypoints agree with the pose. 0 from a node of 0.2.0: count `inlier_keypoints`. */
+  /** How many keypoints agree with the pose. */
   inliers: number;
   /** For people: why the pose is not trusted, and what to do. Empty if it is trusted. May change. */
   warning: string;
-  /** The part of the map in which the pose was found. Unset from a node of 0.2.0. */
+  /** The part of the map in which the pose was found. */
   descriptorKind: DescriptorKind;
 }
 
@@ -1148,7 +1148,7 @@ export interface SetFeatureMapRequest {
   etag: string;
   /** Names the request, a UUID as text. Empty: see AnchorService. */
   requestId: string;
-  /** For the anchor's FeatureMapSummary, as when a hosted map is copied. 0 means unknown. Ignored until GetServerInfo lists the feature `format-5`; a node of 0.3.0 refuses it in JSON. */
+  /** For the anchor's FeatureMapSummary, as when a hosted map is copied. 0 means unknown. */
   landmarks: number;
   /** The same, in whole degrees, [0, 180]. Used only with `landmarks`. */
   viewArcDeg: number;
@@ -1220,9 +1220,9 @@ export interface TokenScope {
   area?: Circle;
   /** Those in the local space with this number. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
   localSpace?: number;
-  /** Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Needs a finalized cluster. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
+  /** Those whose ids it knows: it cannot search, watch, download feature maps or use aliases, and lists only by `filter.linked_to`. An id also gives the anchors that are linked with it. Must be true. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
   knownIds?: boolean;
-  /** As `known_ids`, but it may also download and extend those anchors' feature maps, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Must be true. Needs the feature `format-5`. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
+  /** As `known_ids`, but it may also download and extend those anchors' feature maps, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Must be true. Only one of area, localSpace, knownIds, knownIdsWithMaps is set. */
   knownIdsWithMaps?: boolean;
 }
 
