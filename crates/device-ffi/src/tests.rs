@@ -372,8 +372,9 @@ fn a_refused_or_invalid_map_is_not_asked_for_again_and_a_silent_shard_drops_noth
     app.call(
         json!({"call": "resume", "response": app.respond("BatchGetAnchors", &read["request"])}),
     );
+    let no_links = json!({"call": "resume", "response": {"anchors": []}});
+    assert_eq!(app.call(no_links)["method"], "AnchorService/GetFeatureMap");
     let refusal = json!({"call": "resume", "reason": "PERMISSION_DENIED"});
-    assert_eq!(app.call(refusal.clone())["method"], "AnchorService/GetFeatureMap");
     assert_eq!((app.call(refusal)["stop"].clone(), app.held()), (json!(true), [0; 3]));
 
     let summary = &mut app.put_place(1, 1)["featureMap"];
