@@ -46,9 +46,8 @@ fn a_polish_file_is_refused_until_its_encoding_is_named() {
 
 #[test]
 fn utf16_without_a_mark_is_refused_until_it_is_named() {
-    let units: [(fn(u16) -> [u8; 2], &str); 2] =
-        [(u16::to_le_bytes, "utf-16le"), (u16::to_be_bytes, "utf-16be")];
-    for (unit, label) in units {
+    let units = [u16::to_le_bytes, u16::to_be_bytes];
+    for (unit, label) in units.into_iter().zip(["utf-16le", "utf-16be"]) {
         for template in FORMATS {
             file(None, utf16(template, unit, false))
                 .fails_with(&["line 1", "UTF-16 without a byte-order mark", label])
