@@ -155,7 +155,7 @@ async fn a_fenced_node_serves_nothing_but_reads_for_salvage() {
     cluster.stop(1).await;
     cluster.stop(2).await;
     eventually("the error names LOCAL reads", || async {
-        let mut list = tonic::Request::new(v1::ListAnchorsRequest::default());
+        let mut list = for_salvage(v1::ListAnchorsRequest::default());
         list.set_timeout(std::time::Duration::from_millis(500));
         let refused = cluster.anchors(0, &key).list_anchors(list).await.err()?;
         eprintln!("{refused}");
