@@ -15,7 +15,8 @@ fn recorded_node_messages_keep_their_bytes() {
         include_str!("../../../tests/releases/faa8318/server.tsv"),
         include_str!("../../../tests/releases/0eb199f/server.tsv"),
         include_str!("../../../tests/releases/eb5b640/server.tsv"),
-        include_str!("../../../tests/releases/c7ae13a/server.tsv")
+        include_str!("../../../tests/releases/c7ae13a/server.tsv"),
+        include_str!("../../../tests/releases/dc38d13/server.tsv")
     ));
     all.check("NodeRequest", decode::<NodeRequest>, |message| encode(message).unwrap());
     all.check("NodeReply", decode::<NodeReply>, |message| encode(message).unwrap());

@@ -20,8 +20,10 @@ use anchorhold_tests::wait::{LIVENESS_MAX, until};
 use serde_json::Value;
 
 /// The recorded releases, newest first.
-const COMMITS: [&str; 8] =
-    ["c7ae13a", "eb5b640", "0eb199f", "faa8318", "187d487", "30087d7", "5c42b09", "c85054f"];
+const COMMITS: [&str; 9] = [
+    "dc38d13", "c7ae13a", "eb5b640", "0eb199f", "faa8318", "187d487", "30087d7", "5c42b09",
+    "c85054f",
+];
 
 fn release(commit: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("releases").join(commit)
@@ -418,9 +420,9 @@ async fn restore_backup_of(commit: &str) -> (ProcessCluster, tempfile::TempDir) 
 
 #[tokio::test]
 #[ignore = "slow: starts a cluster of its own"]
-async fn the_continuous_backups_of_releases_0_4_to_0_7_restore_with_their_blocks_and_erasures() {
+async fn the_continuous_backups_of_releases_0_4_to_0_8_restore_with_their_blocks_and_erasures() {
     let _permit = reserve_nodes(3).await;
-    for commit in ["faa8318", "0eb199f", "eb5b640", "c7ae13a"] {
+    for commit in ["faa8318", "0eb199f", "eb5b640", "c7ae13a", "dc38d13"] {
         let (cluster, directory) = restore_backup_of(commit).await;
         check_format_4(&cluster, directory.path());
         check_block(&cluster, directory.path());
