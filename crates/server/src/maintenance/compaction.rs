@@ -18,8 +18,8 @@ use std::time::Duration;
 use anchorhold_consensus::{Exit, Reload, is_newborns_log};
 use anchorhold_storage::snapshot::{SnapshotError, SnapshotStore};
 use anchorhold_storage::{
-    DiskState, LeftOut, LogStore, Opened, Release, RenewError, RenewableState, Renewed, SledConfig,
-    SledState, StateError, StateStats, StateStore,
+    LeftOut, LogStore, Opened, Release, RenewError, RenewableState, Renewed, SledConfig, SledState,
+    StateError, StateStats, StateStore,
 };
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
@@ -79,15 +79,10 @@ impl BloatRules {
         }
     }
 
-    /// The rules of a running node. A renewal never makes its disk's state worse, and one that is almost full
-    /// already needs it most: that is how it gets back the room of replicas that have left.
-    fn while_running(config: &DiskConfig, disk: DiskState) -> Self {
-        match disk {
-            DiskState::Normal => Self::of(config),
-            DiskState::AlmostFull | DiskState::Full => {
-                Self { spare_bytes: config.full_bytes, ..Self::of(config) }
-            }
-        }
+    /// The rules of a running node. Its disk may be almost full for the time of the copy: only a compaction
+    /// gives back the room that replicas need to return.
+    fn while_running(config: &DiskConfig) -> Self {
+        Self { spare_bytes: config.full_bytes, ..Self::of(config) }
     }
 
     fn is_bloated(&self, size: &Size) -> bool {
@@ -185,8 +180,7 @@ impl Renewal {
             let (stats, row_bytes) = (self.state.stats(), self.row_bytes());
             let (size, disk_bytes) = (Size::new(stats, row_bytes), stats.disk_bytes);
             let free = self.core.disk.free_bytes();
-            let rules =
-                BloatRules::while_running(&self.config, self.core.host.fitness_report().disk);
+            let rules = BloatRules::while_running(&self.config);
             if !rules.is_bloated(&size) {
                 has_warned = false;
                 continue;
@@ -287,7 +281,7 @@ impl Renewal {
     }
 
     fn spare_bytes(&self) -> u64 {
-        BloatRules::while_running(&self.config, self.core.host.fitness_report().disk).spare_bytes
+        BloatRules::while_running(&self.config).spare_bytes
     }
 
     /// Bytes that the node may write now.

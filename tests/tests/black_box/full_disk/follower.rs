@@ -8,7 +8,7 @@ use anchorhold_tests::rpc::{geo_anchor, request_id};
 use anchorhold_tests::small_disks::SmallDisks;
 use anchorhold_tests::wait::until;
 
-use super::wait_for_disks;
+use super::{fat_anchor, wait_for_disks};
 
 /// The ballast lifts a disk from full to almost full, as by default. The log has room for more than the ballast.
 const SETTINGS: &str = "[disk]\nalmost_full_bytes = 25165824\nfull_bytes = 3145728\n\
@@ -25,6 +25,8 @@ const FOLLOWER: usize = 2;
 const MAP_BYTES: usize = 800_000;
 /// Maps that come after the disk is full, and stay. They outweigh the ballast and the free space.
 const LATER_MAPS: u32 = 12;
+/// Batches of 100 anchors of 4 kB in each of three shards.
+const PLAIN_BATCHES: u32 = 50;
 
 /// Stores an anchor with a map of its own, and returns its id.
 async fn store(cluster: &TestCluster, account: &TestAccount, number: u32) -> String {
@@ -132,4 +134,49 @@ async fn a_follower_without_a_free_byte_recovers_after_deletes() {
 #[ignore = "needs user namespaces"]
 async fn a_full_follower_whose_ballast_is_released_recovers_after_deletes() {
     check_recovery(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs user namespaces"]
+async fn a_follower_full_of_anchors_without_maps_gets_its_replicas_back_after_deletes() {
+    let compaction =
+        "[disk]\nrenew_bytes_min = 13421772\nrenew_interval_s = 10\nrenew_factor = 4\n";
+    let disks = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap();
+    let settings = SETTINGS.replace("[disk]\n", compaction);
+    let cluster = TestCluster::start_on_small_disks(&disks, &settings).await.unwrap();
+    let mut doomed = Vec::new();
+    for _ in 0..3 {
+        let account = cluster.account(1).await.unwrap();
+        let rpc = cluster.account_rpc(0, &account);
+        for batch in 0..PLAIN_BATCHES {
+            let ids = super::store(&rpc, (0..100).map(fat_anchor).collect()).await.unwrap();
+            if batch % 5 != 0 {
+                doomed.push((cluster.account_rpc(0, &account), ids));
+            }
+        }
+        wait_for_followers(&cluster, &account).await;
+    }
+    let node_id = follower(&cluster).await.node_id;
+    let (before, processes) =
+        (replica_ids(&cluster, node_id).await, cluster.process_ids().unwrap());
+    disks.fill(FOLLOWER, 0).unwrap();
+    for (rpc, ids) in doomed {
+        let delete = |id| v1::BatchDeleteAnchorsItem { id, ..Default::default() };
+        let items = ids.into_iter().map(delete).collect();
+        let batch = v1::BatchDeleteAnchorsRequest { items, request_id: request_id() };
+        let send =
+            || async { rpc.anchors().batch_delete_anchors(rpc.request(batch.clone())).await };
+        until("the deletes", send).await;
+    }
+    until("a replica is given up", || async {
+        let now = replica_ids(&cluster, node_id).await;
+        if now == before { Err(format!("{now:?}")) } else { Ok(()) }
+    })
+    .await;
+    // The disk counts as normal, but has no room for a replica until the state is compacted.
+    disks.fill(FOLLOWER, 33 << 20).unwrap();
+    wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
+    cluster.wait_healthy().await;
+    assert_eq!(replica_ids(&cluster, node_id).await.len(), before.len());
+    assert_eq!(cluster.process_ids().unwrap(), processes);
 }
