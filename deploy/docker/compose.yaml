@@ -23,7 +23,8 @@ x-node: &node
   image: anchorhold
   # `setup` builds it.
   pull_policy: never
-  entrypoint: [anchorhold-node, start]
+  # The nodes share one machine, and by default each would size its cache for all of its memory.
+  entrypoint: [anchorhold-node, start, --set=disk.state_cache_bytes_max=67108864]
   depends_on:
     setup: { condition: service_completed_successfully }
   healthcheck:

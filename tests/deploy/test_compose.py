@@ -83,6 +83,11 @@ class Compose(EngineTest):
         for name in ("setup", "a", "b", "c"):
             self.assertEqual(self.services[name]["pull_policy"], "never")
 
+    def test_the_nodes_share_the_memory_of_one_machine(self):
+        for name in "abc":
+            entrypoint = self.services[name]["entrypoint"]
+            self.assertIn("--set=disk.state_cache_bytes_max=67108864", entrypoint)
+
     def lost_zones(self):
         return {zone for name, zone in self.alerts() if name == "AnchorholdZoneLost"}
 

@@ -102,10 +102,14 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Between two looks at the processes.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A demo shares the disk of a desk: it keeps less in reserve than a server. Settings of the command
-/// line come later and win.
-const SMALL_DISK: [&str; 3] =
-    ["disk.almost_full_bytes=134217728", "disk.full_bytes=33554432", "disk.ballast_bytes=8388608"];
+/// A demo's nodes share one machine: each keeps less disk in reserve than a server, and a smaller cache.
+/// Settings of the command line come later and win.
+const SMALL_DISK: [&str; 4] = [
+    "disk.almost_full_bytes=134217728",
+    "disk.full_bytes=33554432",
+    "disk.ballast_bytes=8388608",
+    "disk.state_cache_bytes_max=67108864",
+];
 
 /// Who kills a zone of a demo wants to see it heal, not to wait for minutes.
 const IMPATIENT: [&str; 5] = [
