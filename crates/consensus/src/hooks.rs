@@ -90,6 +90,10 @@ mutants! {
     MapCountedTwice "map-counted-twice";
     /// A replica that has missed a split drops the rows that it has given away.
     StaleCopyDropped "stale-copy-dropped";
+    /// A replica of which only the record is left is created again when a peer asks for it.
+    LostReplicaRecreated "lost-replica-recreated";
+    /// A data directory without a log and without snapshots counts as new, although it has an identity.
+    LostLogIgnored "lost-log-ignored";
 }
 
 impl Mutant {

@@ -17,6 +17,7 @@ pub(crate) mod initial_snapshot;
 pub(crate) mod join;
 mod lifecycle;
 pub(crate) mod liveness;
+pub(crate) mod lost_files;
 pub(crate) mod membership;
 pub(crate) mod merge;
 mod open;
@@ -26,6 +27,7 @@ pub(crate) mod registry;
 pub(crate) mod reload;
 pub(crate) mod split;
 pub(crate) mod stale_copies;
+mod voting;
 
 pub use crate::replica::listener::Listener;
 
@@ -56,7 +58,6 @@ use crate::host::catalog_recovery::Told;
 use crate::host::copy_check::AddressHistory;
 use crate::host::membership::MemberCall;
 use crate::host::registry::{Registry, has_moved_out};
-use crate::log::fence;
 use crate::log::stall_detector::WatchedLog;
 use crate::log::submitter::Submitter;
 use crate::replica::batcher::Batcher;
@@ -167,6 +168,8 @@ struct Inner {
     tasks: Mutex<Vec<JoinHandle<()>>>,
     /// Held while replicas come or go.
     changing: tokio::sync::Mutex<()>,
+    /// Whether `lost_files::run` has finished.
+    is_catalog_confirmed: watch::Sender<bool>,
 }
 
 impl Host {
@@ -238,6 +241,7 @@ impl Host {
                 verified_copies: Mutex::default(),
                 tasks: Mutex::default(),
                 changing: tokio::sync::Mutex::default(),
+                is_catalog_confirmed: watch::Sender::new(false),
             }),
         };
         host.learn_addresses();
@@ -583,14 +587,13 @@ fn open_maps(seams: &Seams, peers: &Arc<Peers>) -> Result<Arc<Maps>, StateError>
 }
 
 async fn open_catalog(parts: &NodeParts, identity: &Identity) -> Result<Arc<Replica>, StateError> {
-    if parts.seams.snapshots.latest(CATALOG_GROUP).map_err(damaged)?.is_none() {
-        lifecycle::write_founding_file(parts, CATALOG_GROUP, None)?;
-    } else {
-        fence::close_if_forgotten(&parts.seams.log, CATALOG_GROUP).await?;
-    }
     let seams = &parts.seams;
+    let member = catalog_recovery::last_member(parts, identity.node_id)?;
+    if seams.snapshots.latest(CATALOG_GROUP).map_err(damaged)?.is_none() {
+        lifecycle::write_founding_file(parts, CATALOG_GROUP, None)?;
+    }
+    lost_files::fence_catalog(parts, CATALOG_GROUP).await?;
     let standing = Standing::read(parts, CATALOG_GROUP)?;
-    let member = standing.catalog_member(identity.node_id);
     if let Some(reason) = standing.unusable(&seams.snapshots)? {
         let is_alone = parts.peers.addresses().is_empty();
         if is_alone || standing.is_only_catalog_member(identity.node_id) {

@@ -8,7 +8,7 @@ use anchorhold_proto::peer_v1::peer_server::PeerServer;
 use anchorhold_storage::StateError;
 
 use crate::host::{CallHandler, Host, HostStart};
-use crate::host::{catalog_recovery, copy_check, merge};
+use crate::host::{catalog_recovery, copy_check, lost_files, merge};
 use crate::replica::listener::Listener;
 use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
@@ -52,7 +52,7 @@ impl Host {
         // Only now: a source that is not open yet is not missing.
         host.spawn(merge::keep);
         host.fence_those_that_wait().await?;
-        host.parts().seams.log.unknown_groups_are_noted();
+        host.spawn_until_fenced(lost_files::run);
         host.spawn(|host| host.reconcile_forever());
         host.spawn_until_fenced(catalog_voters::keep);
         host.spawn(catalog_recovery::keep);

@@ -77,6 +77,13 @@ pub enum NodeError {
     Replicas(#[from] StateError),
 }
 
+impl NodeError {
+    /// Whether the node refuses its data directory because too many files are lost.
+    pub fn is_files_lost(&self) -> bool {
+        matches!(self, Self::Replicas(StateError::FilesLost { .. }))
+    }
+}
+
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {

@@ -159,7 +159,7 @@ impl Node {
         let http = bind_http(&config).await?.map(|port| tls.secure_http(port));
         let (http_address, probes) = (http.as_ref().map(|port| port.address), Probes::serve(http));
         copies::refuse_copy(&config, &data_dir, &seams).await?;
-        let (disk, stores) = open_stores(&config, &seams).await?;
+        let (disk, stores) = open_stores(&config, &data_dir, &seams).await?;
         let bound = tls.secure_ports(bind(&config, &*seams.listen, http_address).await?);
         let registration = registration(&config, &bound.addresses());
         let consensus_seams = seams.consensus(&stores, random.random());
@@ -436,6 +436,7 @@ fn repair_aliases(core: Arc<Core>, data_dir: &Arc<DataDir>) -> impl Future<Outpu
 /// Opens the stores, once there is room for that.
 async fn open_stores(
     config: &NodeConfig,
+    data_dir: &DataDir,
     seams: &NodeSeams,
 ) -> Result<(Arc<Disk>, Stores), NodeError> {
     let disk = Disk::new(Arc::clone(&seams.open), &config.data_dir, config.disk.clone());
@@ -445,7 +446,11 @@ async fn open_stores(
     if seams.hooks.has(anchorhold_consensus::hooks::Mutant::StampAtStart) {
         data_format::write(&config.data_dir, DATA_FORMAT)?;
     }
-    let open = || seams.open.open(&config.data_dir, &config.disk, disk.free());
+    let has_identity = data_dir.identity()?.is_some();
+    #[cfg(debug_assertions)]
+    let has_identity =
+        has_identity && !seams.hooks.has(anchorhold_consensus::hooks::Mutant::LostLogIgnored);
+    let open = || seams.open.open(&config.data_dir, &config.disk, disk.free(), has_identity);
     let stores = seams.offload.blocking(open)?;
     Ok((Arc::new(disk), stores))
 }

@@ -16,7 +16,7 @@ use crate::error::NodeError;
 pub trait OpenStores: Send + Sync + 'static {
     /// Opens the stores below a data directory in which so many bytes may still be written: what
     /// they set aside ahead stays small beside that. `disk` says when a state is discarded because it
-    /// takes too much of it.
+    /// takes too much of it. If the directory `has_identity`, a missing log is a lost one.
     ///
     /// # Errors
     /// [`NodeError::Store`] if one of them cannot be used.
@@ -25,6 +25,7 @@ pub trait OpenStores: Send + Sync + 'static {
         data_dir: &Path,
         disk: &DiskConfig,
         free_bytes: u64,
+        has_identity: bool,
     ) -> Result<Stores, NodeError>;
 
     /// The file system that data directories lie on.

@@ -90,6 +90,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
@@ -249,6 +250,8 @@ pub struct SegmentedLog {
     /// The writer has it too, for as long as it runs.
     lock: Mutex<Option<Arc<dyn FileLock>>>,
     report: OpenReport,
+    /// See [`LogStore::unknown_groups_may_be_lost`].
+    may_lack_groups: AtomicBool,
 }
 
 impl SegmentedLog {
@@ -405,11 +408,11 @@ impl LogStore for SegmentedLog {
     }
 
     fn unknown_groups_may_be_lost(&self) -> bool {
-        self.report.unknown_groups_may_be_lost
+        self.may_lack_groups.load(Ordering::SeqCst)
     }
 
     fn unknown_groups_are_noted(&self) {
-        if !self.report.unknown_groups_may_be_lost {
+        if !self.may_lack_groups.swap(false, Ordering::SeqCst) {
             return;
         }
         let removed = tidy::remove_if_there(&*self.fs, &self.dir.join(DOUBT_NAME));
@@ -539,6 +542,7 @@ impl Unstarted {
             writer_id: None,
             writer: Mutex::new(None),
             lock: Mutex::new(Some(lock.into())),
+            may_lack_groups: AtomicBool::new(report.unknown_groups_may_be_lost),
             report,
         };
         Ok(Self { log, writer, noted })

@@ -35,6 +35,16 @@ pub enum StateError {
         /// What does not fit.
         reason: String,
     },
+    /// The node has lost so much that it cannot tell what it has voted for.
+    #[error(
+        "this data directory has lost {what}, so its node could forget a vote. Put back the \
+         folders `log`, `state` and `snapshots`, or start the node on an empty directory with \
+         `--join` and without `--bootstrap`: it then joins as a new node"
+    )]
+    FilesLost {
+        /// What is missing.
+        what: &'static str,
+    },
     /// The file of a feature map is damaged or missing. All other rows are unaffected.
     #[error("the file maps/{} of a feature map is damaged or missing", .0.hash)]
     MapMissing(MapRef),

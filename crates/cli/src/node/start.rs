@@ -179,10 +179,13 @@ async fn serve(args: &StartArgs, config: NodeConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A copy gets the exit code after which a supervisor does not start it again.
+/// A refused data directory gets the exit code after which a supervisor does not start it again.
 fn with_exit(error: NodeError) -> anyhow::Error {
     if matches!(error, NodeError::Copied { .. }) {
         return Failure::new(Exit::Usage, error.to_string(), "").into();
+    }
+    if error.is_files_lost() {
+        return Failure::new(Exit::Usage, format!("{:#}", anyhow::Error::from(error)), "").into();
     }
     error.into()
 }

@@ -42,6 +42,12 @@ pub(crate) struct Birthplace {
 impl Stored for Card {}
 
 impl Card {
+    /// The record of a replica that is created from this descriptor, and bootstraps nothing.
+    pub(crate) fn of(replica_id: ReplicaId, shard: &ShardDescriptor) -> Self {
+        let made_at = shard.epoch.conf_version;
+        Self { replica_id: replica_id.0, made_at, may_found: false, is_gone: false, born_of: None }
+    }
+
     /// # Errors
     /// If the card cannot be read.
     pub(crate) fn read(

@@ -31,7 +31,8 @@ use crate::host::membership::MemberCall;
 use crate::host::{self, Host};
 use crate::log::fence::Fence;
 use crate::log::write;
-use crate::replica::Replica;
+use crate::replica::stored_state::Standing;
+use crate::replica::{NodeParts, Replica};
 use crate::transport::call::AskError;
 
 /// How often a node looks after its replica of the catalog, and asks for another.
@@ -193,6 +194,32 @@ impl Host {
     }
 }
 
+/// The latest replica of the catalog that a node's files name as a member.
+///
+/// # Errors
+/// [`StateError::FilesLost`] if the replica record is gone and nothing else tells which id the node had
+/// last. Any id that it took might have voted before. With the log, it has also forgotten which shards it held.
+pub(crate) fn last_member(
+    parts: &NodeParts,
+    node: NodeId,
+) -> Result<Option<ReplicaId>, StateError> {
+    let (seams, standing) = (&parts.seams, Standing::read(parts, CATALOG_GROUP)?);
+    if matches!(Card::read(&seams.snapshots, CATALOG_GROUP), Ok(Some(_))) {
+        return Ok(standing.stored_member(node));
+    }
+    let member = standing.last_member(parts, CATALOG_GROUP, node);
+    match seams.log.group(CATALOG_GROUP) {
+        None if seams.log.unknown_groups_may_be_lost() => {
+            Err(StateError::FilesLost { what: "its log and its replica records" })
+        }
+        // A purged entry may have named a later id.
+        Some(_) if !standing.reaches_log() => {
+            Err(StateError::FilesLost { what: "its state, its snapshots and its replica records" })
+        }
+        Some(_) | None => Ok(member),
+    }
+}
+
 /// Notes that a node's replica of the catalog cannot be opened, and another one begins with nothing in its
 /// place, under an id that is in no configuration: what the old one has promised does not bind it.
 /// `member` as in [`settled_id`], which ends this.
@@ -207,7 +234,7 @@ pub(crate) fn give_up(
     let first = first_id(node);
     let known = member.map_or(first, |member| member.max(first));
     let latest = match Card::read(snapshots, CATALOG_GROUP) {
-        Ok(None) if known == first => first,
+        Ok(None) | Err(_) if known == first => first,
         Ok(Some(card)) => known.max(ReplicaId(card.replica_id)),
         // `settled_id` takes one that is far beyond.
         Ok(None) | Err(_) => return Ok(()),
@@ -216,7 +243,7 @@ pub(crate) fn give_up(
 }
 
 /// The id of a node's replica of the catalog; ends a renewal that a crash has cut. `member` is the
-/// latest that its rows or file know of as a member.
+/// result of [`last_member`].
 ///
 /// Where the card is damaged, or missing though there was one, nobody knows whether the id that was
 /// known last was the last: one is taken that is far beyond.
@@ -232,7 +259,15 @@ pub(crate) async fn settled_id(
     let first = first_id(node);
     let known = member.map_or(first, |member| member.max(first));
     let card = match Card::read(snapshots, CATALOG_GROUP) {
-        Ok(None) if known == first => return Ok(first),
+        Ok(None) | Err(_) if known == first => {
+            // The record shows a later start that the folder `snapshots` was not lost with the log.
+            return match (Card { is_gone: false, ..successor(first) })
+                .write(snapshots, CATALOG_GROUP)
+            {
+                Ok(()) | Err(StateError::NoSpace) => Ok(first),
+                Err(error) => Err(error),
+            };
+        }
         Ok(Some(card)) => card,
         Ok(None) | Err(_) => {
             tracing::error!(

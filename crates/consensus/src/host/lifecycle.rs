@@ -10,7 +10,8 @@
 //! Every step may be cut by a crash: the card is written first at both ends, a half-made replica is
 //! made again, a half-removed one is removed at the next start.
 //!
-//! Not here: who decides where replicas live (`placement`), the shard's side (`membership`).
+//! Not here: who decides where replicas live (`placement`), the shard's side (`membership`), whether a
+//! replica may vote (`voting`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +24,9 @@ use futures::future::join_all;
 
 use super::Host;
 use super::full_disk::FullDisk;
+use super::lost_files::LostFiles;
 use super::stale_copies::StaleCopies;
-use crate::config::Identity;
+use super::voting::{Origin, Verdict};
 use crate::format::damaged;
 use crate::format::header::{Header, membership_of};
 use crate::format::keys;
@@ -176,8 +178,10 @@ impl Host {
                 if !is_missing() || is_removed {
                     continue;
                 }
-                if self.may_begin(descriptor)? {
-                    self.found(descriptor, own.replica_id).await?;
+                let verdict =
+                    LostFiles(self).decide(Origin::Bootstrap, descriptor, own.replica_id, None);
+                if verdict == Verdict::Vote && self.may_begin(descriptor)? {
+                    self.begin(descriptor, own.replica_id, true).await?;
                 } else {
                     self.give_up_without_beginning(descriptor, own.replica_id)?;
                 }
@@ -244,28 +248,8 @@ impl Host {
         }
     }
 
-    /// Makes a replica that may found its group, unless it was here before: a catalog copy may be
-    /// older than what became of it.
-    async fn found(
-        &self,
-        descriptor: &ShardDescriptor,
-        replica_id: ReplicaId,
-    ) -> Result<(), StateError> {
-        let group = group_of(descriptor);
-        match Card::read(&self.parts().seams.snapshots, group) {
-            Ok(card) if card.is_none_or(|card| card.allows(replica_id)) => {}
-            Ok(_) => return Ok(()),
-            Err(error) => {
-                // Nobody knows what was here: the shard's leader makes another replica in its place.
-                tracing::error!(shard = group.shard, %error, "a replica record is damaged");
-                return Ok(());
-            }
-        }
-        self.begin(descriptor, replica_id, true).await
-    }
-
     /// Makes an empty replica because the shard's leader asks for it, or a voter that needs its vote. Asking
-    /// again changes nothing. A broken voter or a split's child is not made again: it would forget its promises.
+    /// again changes nothing.
     ///
     /// # Errors
     /// Why there is none, for the caller.
@@ -274,6 +258,7 @@ impl Host {
         descriptor: &ShardDescriptor,
         replica_id: ReplicaId,
     ) -> Result<(), String> {
+        LostFiles(self).wait_for_catalog().await;
         let _changing = self.inner.changing.lock().await;
         self.remove_half_made(descriptor).await?;
         self.may_hold(descriptor)?;
@@ -281,22 +266,15 @@ impl Host {
         // An operator goes on for a while after its replica has become a voter.
         let is_ordered = self.is_ordered(descriptor.shard_id, replica_id)
             && descriptor.voters().all(|voter| voter.replica_id != replica_id);
-        let card = match Card::read(&self.parts().seams.snapshots, group) {
-            Ok(card) => card,
-            // An operator under way gives an id out that is later than all before.
-            Err(error) if is_ordered => {
-                tracing::warn!(shard = group.shard, %error, "overwriting a damaged replica record");
-                None
-            }
-            Err(error) => return Err(error.to_string()),
-        };
-        if card.is_some_and(|card| !card.allows(replica_id)) {
-            return Err(format!("{replica_id} was on this node and is gone"));
+        let other = self.replica(descriptor.shard_id);
+        if other.as_ref().is_some_and(|it| it.group() == group && it.replica_id() == replica_id) {
+            return Ok(());
         }
-        if let Some(other) = self.replica(descriptor.shard_id) {
-            if other.group() == group && other.replica_id() == replica_id {
-                return Ok(());
-            }
+        let origin = if is_ordered { Origin::Learner } else { Origin::Request };
+        if let Verdict::Refuse(why) = LostFiles(self).decide(origin, descriptor, replica_id, None) {
+            return Err(format!("{replica_id} is not created: {why}"));
+        }
+        if let Some(other) = other {
             // One that an operator left behind before it became a member.
             let is_left = other.group() == group
                 && other.replica_id() < replica_id
@@ -307,9 +285,6 @@ impl Host {
             }
             let destroyed = self.destroy(&other, "another one takes its place").await;
             destroyed.map_err(|error| error.to_string())?;
-        }
-        if card.is_some_and(|card| card.replica_id == replica_id.0 && card.born_of.is_some()) {
-            return Err(format!("a split has made {replica_id} on this node before"));
         }
         // The replica that waits may still need the merged sources that are given up below.
         if self.is_waiting(group) || self.births().of(descriptor.shard_id).is_some() {
@@ -508,13 +483,7 @@ impl Host {
         let source = if may_found { StaleCopies(self).source_of(descriptor)? } else { None };
         // A shard that begins with a stale copy has its members in its file.
         let may_found = may_found && source.is_none();
-        let card = Card {
-            replica_id: replica_id.0,
-            made_at: descriptor.epoch.conf_version,
-            may_found,
-            is_gone: false,
-            born_of: None,
-        };
+        let card = Card { may_found, ..Card::of(replica_id, descriptor) };
         parts.seams.offload.blocking(|| {
             // A transfer to an earlier replica may have ended after that one was removed.
             parts.seams.snapshots.remove_group(group).map_err(damaged)?;
@@ -715,20 +684,6 @@ async fn begin_founded_log(parts: &NodeParts, group: GroupId) -> Result<(), Stat
         Err(StateError::NoSpace) => Ok(()),
         written => written,
     }
-}
-
-/// The replica of this node that a group's snapshot file names.
-pub(super) fn own_replica_id(
-    parts: &NodeParts,
-    identity: &Identity,
-    group: GroupId,
-) -> Result<Option<ReplicaId>, StateError> {
-    let Some(file) = parts.seams.snapshots.latest(group).map_err(damaged)? else { return Ok(None) };
-    let content: SnapshotContent =
-        wire::decode_stored("a snapshot's header", &file.header.meta).map_err(damaged)?;
-    let descriptor = content.shard.map(|shard| shard.descriptor);
-    let own = descriptor.and_then(|descriptor| descriptor.replica_on(identity.node_id));
-    Ok(own.map(|replica| replica.replica_id))
 }
 
 /// Writes the file that makes a group exist on this node.

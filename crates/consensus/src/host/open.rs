@@ -9,8 +9,10 @@ use anchorhold_model::{KeyRange, ReplicaId, ShardDescriptor, ShardId};
 use anchorhold_storage::{Batch, GroupId, StateError};
 
 use super::full_disk::FullDisk;
-use super::lifecycle::{known_range, own_replica_id};
+use super::lifecycle::known_range;
+use super::lost_files::{self, LostFiles};
 use super::rebuild_progress::Rebuild;
+use super::voting::{Origin, Verdict};
 use super::{BrokenReplica, Host};
 use crate::format::damaged;
 use crate::format::keys::{self, CATALOG_GROUP};
@@ -377,26 +379,24 @@ impl Host {
     async fn open_filed(&self, group: GroupId) -> Result<(), StateError> {
         let parts = self.parts();
         let card = self.known_card(group);
+        let standing = Standing::read(parts, group)?;
         let replica_id = match card {
             Some(card) => Some(ReplicaId(card.replica_id)),
-            None => own_replica_id(parts, self.identity(), group)?,
+            None => standing.last_member(parts, group, self.identity().node_id),
         };
-        let Some(replica_id) = replica_id else {
+        let (Some(replica_id), Some(descriptor)) = (replica_id, standing.descriptor()) else {
             tracing::warn!(
                 shard = group.shard,
                 "skipping a snapshot: this node is not among its members"
             );
             return Ok(());
         };
-        let standing = Standing::read(parts, group)?;
         let unusable = parts.seams.offload.blocking(|| standing.unusable(&parts.seams.snapshots));
         if let Some(reason) = unusable? {
-            return match standing.descriptor() {
-                Some(descriptor) => self.give_up_on(descriptor, replica_id, reason),
-                None => Ok(()),
-            };
+            return self.give_up_on(descriptor, replica_id, reason);
         }
-        fence::close_if_forgotten(&parts.seams.log, group).await?;
+        let verdict = LostFiles(self).decide(Origin::Restart, descriptor, replica_id, None);
+        lost_files::enforce(parts, group, verdict).await?;
         let may_found = card.is_some_and(|card| card.may_found);
         self.open(group, replica_id, may_found).await
     }
@@ -443,7 +443,8 @@ impl Host {
         let seams = &self.parts().seams;
         // Only at its first epoch can a shard be founded again, and replay its whole log.
         let has_remains = seams.state.get(&keys::header(shard))?.is_some()
-            || !descriptor.epoch.is_founding() && seams.log.group(group).is_some();
+            || !descriptor.epoch.is_founding() && seams.log.group(group).is_some()
+            || lost_files::is_closed(self.parts(), group);
         let lacks_file = has_remains
             && !self.is_clearing(shard)
             && seams.snapshots.latest(group).map_err(damaged)?.is_none();
@@ -621,21 +622,18 @@ impl Host {
             self.births().forget(shard);
             return Ok(());
         };
-        let card = Card {
-            replica_id: own.replica_id.0,
-            made_at: birth.child.epoch.conf_version,
-            may_found: false,
-            is_gone: false,
-            born_of: Some(birth.place),
-        };
-        match self.known_card(group) {
-            Some(known) if !known.allows(own.replica_id) => {
-                return self.drop_outdated(birth, known).await;
-            }
-            Some(known) if known.replica_id == card.replica_id => {}
-            Some(_) | None => card.write(&parts.seams.snapshots, group)?,
+        let (id, place) = (own.replica_id, Some(birth.place));
+        let verdict = LostFiles(self).decide(Origin::Split, &birth.child, id, place);
+        let known = self.known_card(group);
+        if let (Verdict::Refuse(_), Some(known)) = (verdict, known) {
+            return self.drop_outdated(birth, known).await;
         }
-        fence::close_if_forgotten(&parts.seams.log, group).await?;
+        // The fence first: after a crash, the record alone would vouch for the replica.
+        lost_files::enforce(parts, group, verdict).await?;
+        if known.is_none_or(|known| known.replica_id != id.0) {
+            let card = Card { born_of: place, ..Card::of(id, &birth.child) };
+            card.write(&parts.seams.snapshots, group)?;
+        }
         pending_splits::begin_log(&parts.seams.log, birth).await?;
         self.settle_if_filed(group)?;
         let parent = self.replica(birth.parent);

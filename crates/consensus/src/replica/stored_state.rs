@@ -1,14 +1,18 @@
 use anchorhold_model::{NodeId, ReplicaId, ShardDescriptor, ShardId};
 use anchorhold_storage::snapshot::{SnapshotFile, SnapshotStore};
-use anchorhold_storage::{GroupId, LogWrite, StateError};
+use anchorhold_storage::{GroupId, LogEntry, LogWrite, StateError};
 
 use super::NodeParts;
 use crate::format::damaged;
 use crate::format::header::Header;
 use crate::format::keys;
+use crate::format::types::EntryPayload;
 use crate::format::wire;
 use crate::log::write;
 use crate::state_machine::snapshot::SnapshotContent;
+
+/// Bytes of log entries that are read at once.
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// What a node has of a group's state before it is opened.
 pub(crate) struct Standing {
@@ -62,7 +66,12 @@ impl Standing {
             }
         }
         let reason = "its log begins after its snapshot file and its state";
-        Ok((self.applied_end() < self.purged_end).then(|| reason.to_owned()))
+        Ok((!self.reaches_log()).then(|| reason.to_owned()))
+    }
+
+    /// Whether the rows or the snapshot file hold all that is purged from the log.
+    pub(crate) fn reaches_log(&self) -> bool {
+        self.purged_end <= self.applied_end()
     }
 
     /// The header that is known before anything is loaded.
@@ -78,13 +87,42 @@ impl Standing {
         }
     }
 
-    /// The latest replica of the catalog that a node has as a member, by what is known here.
-    pub(crate) fn catalog_member(&self, node: NodeId) -> Option<ReplicaId> {
+    /// The latest id that the rows, the snapshot file or the log name for a node's replica. Reads the whole
+    /// log of the group, so it serves only where the replica record is lost.
+    pub(crate) fn last_member(
+        &self,
+        parts: &NodeParts,
+        group: GroupId,
+        node: NodeId,
+    ) -> Option<ReplicaId> {
+        let log = &parts.seams.log;
+        let end = log.group(group).and_then(|log| log.last).map_or(0, |last| last.index + 1);
+        let (mut next, mut last) = (self.purged_end, self.stored_member(node));
+        // What cannot be read fences the replica when it is opened.
+        while let Ok(entries) = log.read(group, next..end.max(next), READ_BYTES_MAX)
+            && !entries.is_empty()
+        {
+            for LogEntry { position, content } in entries {
+                next = position.index + 1;
+                let payload = wire::entry_from_content(position, content).map(|it| it.payload);
+                if let Ok(EntryPayload::Membership(members)) = payload {
+                    let own = members.nodes().filter(|(_, peer)| peer.node_id == node.0);
+                    last = last.max(own.map(|(id, _)| ReplicaId(*id)).max());
+                }
+            }
+        }
+        last
+    }
+
+    /// The same by the rows and the snapshot file alone.
+    pub(crate) fn stored_member(&self, node: NodeId) -> Option<ReplicaId> {
         let file = self.file.as_ref().map(|(_, content)| &content.membership);
         let stored = self.stored.as_ref().map(|header| &header.membership);
         let all = [stored, file].into_iter().flatten();
         let own = all.flat_map(|stored| stored.membership.nodes.iter());
-        own.filter(|(_, peer)| peer.node_id == node.0).map(|(id, _)| ReplicaId(*id)).max()
+        let own = own.filter(|(_, peer)| peer.node_id == node.0).map(|(id, _)| ReplicaId(*id));
+        let described = self.descriptor().and_then(|shard| shard.replica_on(node));
+        own.max().max(described.map(|replica| replica.replica_id))
     }
 
     /// Whether nobody else has the catalog, by what is known here.

@@ -305,7 +305,7 @@ mod tests {
     }
 
     impl OpenStores for Directory {
-        fn open(&self, _: &Path, _: &DiskConfig, _: u64) -> Result<Stores, NodeError> {
+        fn open(&self, _: &Path, _: &DiskConfig, _: u64, _: bool) -> Result<Stores, NodeError> {
             unreachable!("nothing is stored")
         }
 

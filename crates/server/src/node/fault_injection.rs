@@ -334,9 +334,10 @@ impl OpenStores for BreakableStores {
         data_dir: &Path,
         disk: &DiskConfig,
         free_bytes: u64,
+        has_identity: bool,
     ) -> Result<Stores, NodeError> {
         let fs = FaultyFs::new(Arc::new(RealFs), Arc::clone(&self.disk));
-        let stores = open_stores(Arc::new(fs), self.log, data_dir, disk, free_bytes)?;
+        let stores = open_stores(Arc::new(fs), self.log, data_dir, disk, free_bytes, has_identity)?;
         self.recovered.get_or_init(|| Promise::held_by(&*stores.log));
         let state = FaultyState::new(stores.state, Arc::clone(&self.disk));
         let state = HookedState::open(Arc::new(state), self.hooks.clone())

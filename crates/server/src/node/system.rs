@@ -198,6 +198,7 @@ pub(crate) fn open_stores(
     data_dir: &Path,
     disk: &DiskConfig,
     free_bytes: u64,
+    has_identity: bool,
 ) -> Result<Stores, NodeError> {
     let failed = |store, error: &dyn std::error::Error| NodeError::Store {
         store,
@@ -205,9 +206,9 @@ pub(crate) fn open_stores(
     };
     let snapshots = SnapshotStore::open(Arc::clone(&fs), &data_dir.join("snapshots"))
         .map_err(|error| failed("snapshots", &error))?;
-    // Every replica has a snapshot file from its beginning on: its log cannot be a new one.
-    let groups = snapshots.groups();
-    let log = SegmentedLog::open_known(fs, &data_dir.join("log"), log, !groups.is_empty())
+    // The log is created before the identity, and before the first snapshot file.
+    let must_exist = has_identity || !snapshots.groups().is_empty();
+    let log = SegmentedLog::open_known(fs, &data_dir.join("log"), log, must_exist)
         .map_err(|error| failed("log", &error))?;
     tell(log.report());
     let at = data_dir.join("state");
@@ -240,11 +241,12 @@ impl OpenStores for DiskStores {
         data_dir: &Path,
         disk: &DiskConfig,
         free_bytes: u64,
+        has_identity: bool,
     ) -> Result<Stores, NodeError> {
         let log = LogConfig::default();
         let segment_bytes_max = log.segment_bytes_max.min(free_bytes / SEGMENTS_IN_FREE_MIN);
         let log = LogConfig { segment_bytes_max, ..log };
-        open_stores(Arc::new(RealFs), log, data_dir, disk, free_bytes)
+        open_stores(Arc::new(RealFs), log, data_dir, disk, free_bytes, has_identity)
     }
 
     fn file_system(&self) -> Arc<dyn FileSystem> {

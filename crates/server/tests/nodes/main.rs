@@ -28,6 +28,7 @@ mod localize;
 mod evidence;
 mod locate;
 mod many_anchors;
+mod lost_files;
 mod map_files;
 mod map_scrub;
 mod masks;

@@ -13,6 +13,7 @@ use anchorhold_testing::wait::LIVENESS_MAX;
 
 use crate::cluster::{Cluster, eventually, geo};
 use crate::healing::impatient;
+use crate::lost_files::Loss;
 use crate::purge::purged_before_ms;
 use crate::splitting::core;
 
@@ -193,9 +194,7 @@ async fn a_voter_that_has_only_its_maps_left_keeps_them_until_it_is_rebuilt() {
     let pause = admin_v1::UpdateSchedulerRequest { scheduler };
     cluster.placement(0).update_scheduler(pause).await.unwrap();
     cluster.stop(2).await;
-    for folder in ["log", "snapshots", "state"] {
-        fs::remove_dir_all(cluster.dir(2).join(folder)).unwrap();
-    }
+    Loss { records: false, ..Loss::ALL }.inflict(cluster.dir(2));
     // At the second start the directory has a catalog again.
     for _ in 0..2 {
         cluster.restart(2).await;
@@ -208,6 +207,9 @@ async fn a_voter_that_has_only_its_maps_left_keeps_them_until_it_is_rebuilt() {
         assert_eq!(map_files(&cluster, 2).len(), 4);
         cluster.stop(2).await;
     }
+    Loss::ALL.inflict(cluster.dir(2));
+    assert!(cluster.try_restart(2, |_| {}).await.unwrap_err().is_files_lost());
+    assert_eq!(map_files(&cluster, 2).len(), 4);
     drop(first);
     cluster.stop_all().await;
 }

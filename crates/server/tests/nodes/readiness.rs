@@ -20,9 +20,15 @@ use crate::cluster::{Cluster, Running, config, eventually, geo};
 struct HeldStores(Arc<dyn OpenStores>, Arc<Barrier>);
 
 impl OpenStores for HeldStores {
-    fn open(&self, dir: &Path, disk: &DiskConfig, free_bytes: u64) -> Result<Stores, NodeError> {
+    fn open(
+        &self,
+        dir: &Path,
+        disk: &DiskConfig,
+        free_bytes: u64,
+        has_identity: bool,
+    ) -> Result<Stores, NodeError> {
         self.1.wait();
-        self.0.open(dir, disk, free_bytes)
+        self.0.open(dir, disk, free_bytes, has_identity)
     }
 
     fn file_system(&self) -> Arc<dyn FileSystem> {

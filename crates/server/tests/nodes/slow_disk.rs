@@ -109,8 +109,9 @@ impl OpenStores for TimedStores {
         data_dir: &Path,
         disk: &DiskConfig,
         free_bytes: u64,
+        has_identity: bool,
     ) -> Result<Stores, NodeError> {
-        let stores = self.stores.open(data_dir, disk, free_bytes)?;
+        let stores = self.stores.open(data_dir, disk, free_bytes, has_identity)?;
         let (slow, dir) = (Arc::clone(&self.slow), data_dir.to_owned());
         let log = TimedLog { log: stores.log, slow, dir, looks: AtomicU64::new(0) };
         Ok(Stores { log: Arc::new(log), ..stores })

@@ -163,6 +163,7 @@ fn a_log_of_which_no_segment_is_left_begins_again_and_remembers_that_it_has_forg
         let log = open(&fs, small()).unwrap();
         write(&log, append(group(1), 1, 0..2, 50)).unwrap();
         log.unknown_groups_are_noted();
+        assert!(!log.unknown_groups_may_be_lost(), "a later split's child would be fenced");
         drop(log);
         let log = open(&fs.after_crash(0), small()).unwrap();
         assert!(!log.unknown_groups_may_be_lost());
