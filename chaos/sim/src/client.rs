@@ -42,6 +42,8 @@ const STALENESS_MAX: Duration = Duration::from_millis(1_500);
 const SPLITS_MAX: usize = 4;
 /// Merges that are asked for in one run, at most.
 const MERGES_MAX: usize = 6;
+/// Anchors that are created while a voter lags.
+const LATE_WRITES: u64 = 16;
 /// The property that holds a write's number.
 const VALUE: &str = "value";
 /// Of so many anchors one is changed by its feature map, whose format holds the number then.
@@ -103,11 +105,10 @@ struct Clients {
 /// # Errors
 /// If an address is none.
 pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
-    let channels = (0..world.sites.len()).map(|node| seams::channel(&client_address(node)));
-    let channels = channels.collect::<Result<Vec<_>, _>>()?;
-    let key = found(&channels, world.sizes.shards).await;
-    let clients =
-        Arc::new(Clients { world: Arc::clone(&world), channels, key, left: Mutex::default() });
+    let mut clients = Clients::new(&world)?;
+    clients.key = found(&clients.channels, world.sizes.shards).await;
+    *world.key.lock() = Arc::clone(&clients.key.0);
+    let clients = Arc::new(clients);
     if is_paired(world.seed) {
         let synced_us = missed_split::prepare(&clients).await?;
         world.enter(Phase::Faults);
@@ -142,6 +143,26 @@ pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
         large_maps::store(&clients).await;
     }
     world.enter(Phase::Settled);
+    Ok(())
+}
+
+/// Creates anchors all over the world through one node, each until it is acknowledged.
+pub(crate) async fn write_more(world: Arc<World>, node: usize) -> turmoil::Result {
+    let (clients, mut random) = (Clients::new(&world)?, world.random("more writes", 0));
+    for number in (0..LATE_WRITES).map(|count| WORKERS * 1_000_000 + count) {
+        let place = (random.random_range(-60.0..70.0), random.random_range(-180.0..180.0));
+        let write = Write { number, start_us: world.now_us(), what: What::Create { place } };
+        world.history.lock().sent_us.insert(number, write.start_us);
+        while !clients.try_write(&write, node).await {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+    Ok(())
+}
+
+/// Reads every anchor once more.
+pub(crate) async fn read_back(world: Arc<World>) -> turmoil::Result {
+    Clients::new(&world)?.read_back().await;
     Ok(())
 }
 
@@ -212,6 +233,12 @@ fn geo((latitude_deg, longitude_deg): (f64, f64)) -> v1::Pose {
 }
 
 impl Clients {
+    fn new(world: &Arc<World>) -> Result<Self, String> {
+        let channels = (0..world.sites.len()).map(|node| seams::channel(&client_address(node)));
+        let (channels, key) = (channels.collect::<Result<_, _>>()?, Key(world.key.lock().clone()));
+        Ok(Self { world: Arc::clone(world), channels, key, left: Mutex::default() })
+    }
+
     /// The feature map that a write gives an anchor.
     fn map_of(&self, number: u64) -> v1::FeatureMap {
         let content = number.to_be_bytes().repeat(self.world.sizes.map_bytes(number) / 8).into();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::hooks::{HookedLog, HookedState, Hooks};
+use anchorhold_consensus::hooks::{HookedLog, HookedState, Hooks, Promise};
 use anchorhold_server::node::OpenStores;
 use anchorhold_server::{DiskConfig, NodeError, Stores};
 use anchorhold_storage::fs::{FileSystem, MemoryFs};
@@ -28,6 +28,26 @@ const CUT_CALLS: u64 = 6;
 /// As long without a write, the log's writer looks after old segments.
 const IDLE: Duration = Duration::from_millis(100);
 
+/// The files that a stopped node loses.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Loss {
+    log: bool,
+    state: bool,
+    snapshots: bool,
+    records: bool,
+    /// Whether the catalog's snapshots and record stay.
+    spares_catalog: bool,
+}
+
+impl Loss {
+    /// Every 30 seeds in a row have all subsets, with the catalog's files and without. Seed 0 loses everything.
+    pub(crate) fn of_seed(seed: u64) -> Self {
+        let kept = seed / 2 % 15;
+        let [records, snapshots, state, log] = [0, 1, 2, 3].map(|bit| kept >> bit & 1 == 0);
+        Self { log, state, snapshots, records, spares_catalog: seed % 2 == 1 }
+    }
+}
+
 /// What survives a process.
 pub(crate) struct Disk {
     state: Mutex<Arc<MemoryState>>,
@@ -36,6 +56,8 @@ pub(crate) struct Disk {
     /// The bytes that the files may take. The state takes none.
     size_bytes: AtomicU64,
     running: Mutex<Option<RunningLog>>,
+    /// What was removed from it, if anything.
+    loss: Mutex<Option<Loss>>,
 }
 
 /// The log of a process that runs.
@@ -58,6 +80,7 @@ impl Disk {
             fs: Mutex::default(),
             size_bytes: AtomicU64::new(u64::MAX),
             running: Mutex::default(),
+            loss: Mutex::default(),
         })
     }
 
@@ -85,10 +108,36 @@ impl Disk {
     /// Puts an empty disk of the same size in its place. No process may run.
     pub(crate) fn replace(&self) -> std::io::Result<()> {
         *self.fs.lock() = MemoryFs::new();
+        *self.loss.lock() = None;
         *self.state.lock() = Arc::new(MemoryState::new());
         self.resize(self.size_bytes.load(Ordering::Relaxed));
         std::fs::remove_dir_all(self.directory.path())?;
         std::fs::create_dir(self.directory.path())
+    }
+
+    /// Removes files durably. No process may run.
+    pub(crate) fn lose(&self, loss: Loss) -> std::io::Result<()> {
+        *self.loss.lock() = Some(loss);
+        if loss.state {
+            *self.state.lock() = Arc::new(MemoryState::new());
+        }
+        let fs = self.fs.lock();
+        let remove = |dir: &str, is_lost: &dyn Fn(&str) -> bool| {
+            let dir = Path::new(dir);
+            for name in fs.list(dir)?.iter().filter(|name| is_lost(name)) {
+                fs.remove(&dir.join(name))?;
+            }
+            fs.sync_dir(dir)
+        };
+        remove("/log", &|_| loss.log)?;
+        remove("/snapshots", &|name| {
+            let is_spared = loss.spares_catalog && name.starts_with("0000000000000000-");
+            !is_spared && if name.ends_with(".card") { loss.records } else { loss.snapshots }
+        })
+    }
+
+    pub(crate) fn has_lost_files(&self) -> bool {
+        self.loss.lock().is_some()
     }
 
     /// The log of the process that runs; `None` while none does.
@@ -162,7 +211,8 @@ impl SimStores {
             SegmentedLog::open_stepped(fs, Path::new("/log"), self.world.sizes.log, exists)
                 .map_err(|error| failed(&error))?;
         let report = log.report();
-        if !report.damages.is_empty() || report.unknown_groups_may_be_lost {
+        let is_lost = disk.loss.lock().is_some_and(|loss| loss.log);
+        if !is_lost && (!report.damages.is_empty() || report.unknown_groups_may_be_lost) {
             // A power cut costs nothing that was synced.
             self.world.violate(format!("node {}: its log lost: {report:?}", self.node + 1));
         }
@@ -200,10 +250,11 @@ impl OpenStores for SimStores {
         _data_dir: &Path,
         _disk: &DiskConfig,
         _free_bytes: u64,
+        has_identity: bool,
     ) -> Result<Stores, NodeError> {
         let snapshots = SnapshotStore::open(self.file_system(), Path::new("/snapshots"))
             .map_err(|error| NodeError::Store { store: "snapshots", reason: error.to_string() })?;
-        let log = self.open_log(!snapshots.groups().is_empty())?;
+        let log = self.open_log(has_identity || !snapshots.groups().is_empty())?;
         Ok(Stores {
             log: Arc::new(log),
             state: self.state()?,
@@ -275,20 +326,27 @@ impl LogLayer for SimLog {
             | LogWrite::ClearLost { .. } => None,
         };
         let appended = if let LogWrite::Append { group, entries } = &write {
-            entries.first().map(|entry| (*group, entry.position.index))
+            let end = |first: u64| first + entries.len() as u64;
+            entries.first().map(|it| (*group, it.position.index, end(it.position.index)))
         } else {
             None
         };
         let (world, node, lives) = (Arc::clone(&self.world), self.node, Arc::clone(&self.lives));
+        let log = Arc::downgrade(&self.log);
         let done: Completion = Box::new(move |result| {
             if !lives.load(Ordering::Relaxed) {
                 return;
             }
             if let (Some((group, vote)), Ok(())) = (vote, &result) {
                 world.saw_durable_vote(node, group, vote);
+                world.saw_promise(node, group, Promise { term: vote.term, log_end: 0 });
             }
-            if let (Some((group, index)), Ok(())) = (appended, &result) {
+            if let (Some((group, index, log_end)), Ok(())) = (appended, &result) {
                 world.saw_durable_entry(node, group, index);
+                // A truncation may have come meanwhile.
+                let last = log.upgrade().and_then(|log| log.group(group)?.last);
+                let log_end = log_end.min(last.map_or(0, |last| last.index + 1));
+                world.saw_promise(node, group, Promise { term: 0, log_end });
             }
             done(result);
         });

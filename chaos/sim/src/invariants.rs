@@ -12,6 +12,7 @@ pub mod linearizable_reads;
 pub mod liveness;
 pub mod log_matching;
 pub mod old_routes;
+pub mod promises_kept;
 pub mod staleness;
 pub mod state_equality;
 pub mod synced_writes;
@@ -27,6 +28,8 @@ pub struct Invariants {
     pub log_matching: log_matching::LogMatching,
     /// A leader has every entry that was committed before.
     pub leader_completeness: leader_completeness::LeaderCompleteness,
+    /// A replica that may vote has all that its id has promised.
+    pub promises_kept: promises_kept::PromisesKept,
     /// Equal applied index: equal state.
     pub state_equality: state_equality::StateEquality,
 }

@@ -110,7 +110,14 @@ pub(crate) async fn live(world: Arc<World>, node: usize) -> turmoil::Result {
         listen: Arc::new(SimListen { world: Arc::clone(&world), node }),
         hooks,
     };
-    let running = Node::build(config(&world, node), seams).await?;
+    let running = match Node::build(config(&world, node), seams).await {
+        Err(error) if error.is_files_lost() && world.sites[node].disk.has_lost_files() => {
+            world.note(format_args!("n{} refuses to start", node + 1));
+            world.sites[node].has_refused.store(true, Ordering::Relaxed);
+            return std::future::pending().await;
+        }
+        built => built?,
+    };
     *world.sites[node].core.lock() = Arc::downgrade(running.core());
     world.note(format_args!("n{} serves", node + 1));
     let random = world.random("moves", start * 16 + node as u64);

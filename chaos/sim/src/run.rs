@@ -4,12 +4,13 @@ mod recovery;
 mod full_disk;
 mod gray;
 mod lost_disk;
+mod lost_files;
 mod missed_split;
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Once, Weak};
 use std::time::{Duration, SystemTime};
 
@@ -18,7 +19,7 @@ use anchorhold_consensus::hooks::Mutant;
 use anchorhold_model::{KeyRange, ShardId};
 use anchorhold_server::core::Core;
 use anchorhold_sim_clock::SimulatedClock;
-use anchorhold_storage::{GroupId, Limit};
+use anchorhold_storage::{GroupId, Limit, LogStore as _};
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -194,6 +195,7 @@ fn make_world(seed: u64, options: Options) -> Arc<World> {
         timer_lag_us: AtomicU64::new(0),
         sync_delay_ms: AtomicU64::new(0),
         starts: AtomicU64::new(0),
+        has_refused: AtomicBool::new(false),
         order: Mutex::default(),
     };
     let sites = (0..NODES + usize::from(is_directed(seed)) + NODES * usize::from(is_paired(seed)))
@@ -284,6 +286,7 @@ impl Run {
         if self.world.sizes.shards == SHARDS_FEW {
             self.replace_disk()?;
             self.free_full_disk()?;
+            self.lose_files()?;
         }
         self.wait_for_silence()?;
         self.settle()
@@ -464,10 +467,14 @@ impl Run {
             let Some(log) = log.as_deref() else { continue };
             key_coverage::check_disjoint(number, &ranges(core))?;
             for replica in replicas(core) {
-                let status = replica.status();
+                let (status, group) = (replica.status(), group_of(&replica));
+                if status.fence.is_none() && !replica.is_stopped() {
+                    let (id, held) = (status.replica_id.0, log.group(group).unwrap_or_default());
+                    self.world.invariants.lock().promises_kept.look(number, group, id, held)?;
+                }
                 all.push(Seen {
                     node: number,
-                    group: group_of(&replica),
+                    group,
                     replica: replica.replica_id().0,
                     applied_end: status.applied_index.map_or(0, |index| index + 1),
                     log,

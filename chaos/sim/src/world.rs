@@ -1,12 +1,12 @@
 //! What nodes, clients and the run share: the time, what was seen, the verdict.
 
 use std::fmt::Arguments;
-use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anchorhold_consensus::MemberChange;
-use anchorhold_consensus::hooks::Mutant;
+use anchorhold_consensus::hooks::{Mutant, Promise};
 use anchorhold_model::ShardId;
 use anchorhold_server::core::Core;
 use anchorhold_storage::{GroupId, HardState, LogEntry, LogStore, LogWrite};
@@ -57,6 +57,8 @@ pub(crate) struct Site {
     pub(crate) sync_delay_ms: AtomicU64,
     /// Starts so far.
     pub(crate) starts: AtomicU64,
+    /// Whether the node has refused to start because it has lost too many files.
+    pub(crate) has_refused: AtomicBool,
     /// The change that the directed schedule wants this node to make.
     pub(crate) order: Mutex<Option<MemberChange>>,
 }
@@ -71,6 +73,8 @@ pub(crate) struct World {
     pub(crate) sites: Vec<Site>,
     pub(crate) network: Arc<Mutex<Network>>,
     pub(crate) divide: Mutex<Option<Divide>>,
+    /// The key of the clients' account.
+    pub(crate) key: Mutex<Arc<str>>,
     pub(crate) history: Mutex<History>,
     pub(crate) invariants: Mutex<Invariants>,
     trace: Mutex<Trace>,
@@ -102,6 +106,7 @@ impl World {
             sites,
             network: Arc::default(),
             divide: Mutex::default(),
+            key: Mutex::default(),
             history: Mutex::default(),
             invariants: Mutex::default(),
             trace: Mutex::new(trace),
@@ -209,6 +214,7 @@ impl World {
             }
             LogWrite::Truncate { group, from } => {
                 self.note(format_args!("n{name} g{:x} truncate {from}", group.shard));
+                self.invariants.lock().promises_kept.saw_truncate(node, *group, *from);
             }
             LogWrite::Purge { group, up_to } => {
                 self.note(format_args!("n{name} g{:x} purge {}", group.shard, up_to.index));
@@ -239,6 +245,18 @@ impl World {
             self.violate(format!(
                 "sync before apply: node {name} applied entry {index} of shard {shard:x} before it was durable"
             ));
+        }
+    }
+
+    /// A node's replica is about to be told that its log holds this much.
+    pub(crate) fn saw_promise(&self, node: usize, group: GroupId, durable: Promise) {
+        let Some(core) = self.sites[node].core.lock().upgrade() else { return };
+        let replica = match ShardId(group.shard) {
+            ShardId::CATALOG => Some(core.host.catalog_replica()),
+            shard => core.host.replica(shard),
+        };
+        if let Some(id) = replica.map(|replica| replica.replica_id().0) {
+            self.invariants.lock().promises_kept.saw_durable(node, group, id, durable);
         }
     }
 

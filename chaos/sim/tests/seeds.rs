@@ -155,7 +155,7 @@ fn find_mutants(rare: bool) {
     let expected = |mutant: Mutant| -> (u64, &[&str]) {
         match mutant {
             Mutant::AcknowledgeBeforeSync => {
-                (8, &["election safety", "leader completeness", "log matching"])
+                (8, &["election safety", "leader completeness", "log matching", "promises kept"])
             }
             Mutant::ApplyBeforeSync => (0, &["sync before apply"]),
             Mutant::ReadWithoutQuorum | Mutant::ReadCountsLearner | Mutant::ReadIgnoresTerm => {
@@ -165,13 +165,15 @@ fn find_mutants(rare: bool) {
             Mutant::EpochUnchecked => (0, &["old routes"]),
             Mutant::OperationsForgotten => (1, &["state equality"]),
             Mutant::StateTrusted => (4, &["state equality"]),
-            Mutant::VoteNotPersisted => (29, &["election safety"]),
+            Mutant::VoteNotPersisted => (29, &["election safety", "promises kept"]),
             Mutant::SnapshotHalf => (3, &["state equality"]),
             Mutant::StalenessUnchecked => (0, &["staleness"]),
             // openraft finds no membership in the response to its change.
             Mutant::MembershipPlaceholder => (53, &["src/raft/api/management.rs"]),
             Mutant::MapCountedTwice => (165, &["a loss that headroom accepted"]),
             Mutant::StaleCopyDropped => (MISSED_SPLIT, &["synced write"]),
+            Mutant::LostReplicaRecreated => (3, &["promises kept"]),
+            Mutant::LostLogIgnored => (0, &["promises kept"]),
             // The simulation has no third region, and its learners lag alike; the host tests of `consensus` find these.
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
             // The simulation runs one release.
