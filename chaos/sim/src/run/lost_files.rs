@@ -3,14 +3,17 @@
 //! The first two then run alone, long enough to elect leaders if the first one votes. When the third is
 //! back, every acknowledged write must be there, and the cluster must heal.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use anchorhold_consensus::Replica;
+use anchorhold_server::core::Core;
 use rand::Rng as _;
 
-use super::Run;
 use super::lost_disk::set_clock;
+use super::{Run, replicas};
 use crate::disk::Loss;
 use crate::faults::Change;
 use crate::invariants::{self, liveness};
@@ -29,6 +32,7 @@ impl Run {
         let sound = (0..NODES).sum::<usize>() - losing - lagging;
         let loss = Loss::of_seed(self.world.seed);
 
+        self.wait_for("promoting", liveness::HEALTHY_WITHIN, Self::check_voters)?;
         self.cut_power(lagging)?;
         self.run_client("writer", client::write_more(Arc::clone(&self.world), sound))?;
         self.cut_power(sound)?;
@@ -49,15 +53,29 @@ impl Run {
             self.make(Change::Start(losing));
         }
         (0..NODES).for_each(|number| set_clock(&self.world, number));
-        self.wait_for("healing after lost files", liveness::HEALTHY_WITHIN, |run| {
-            let cores = run.cores();
-            let mut replicas = cores.iter().flat_map(|(_, core)| super::replicas(core));
-            let is_healed = run.are_level() && replicas.all(|it| it.fence().is_none());
-            if is_healed { Ok(()) } else { Err("replicas differ".to_owned()) }
-        })?;
+        self.wait_for("healing after lost files", liveness::HEALTHY_WITHIN, Self::check_voters)?;
         self.run_client("reader", client::read_back(Arc::clone(&self.world)))?;
         invariants::judge_history(&self.world.history.lock())?;
         self.settle()
+    }
+
+    /// Each node must vote in every group, in place of any node whose disk it has replaced.
+    fn check_voters(&self) -> Result<(), String> {
+        let cores = self.cores();
+        let nodes = BTreeSet::from_iter(cores.iter().map(|(_, core)| core.place.node));
+        let votes = |(_, core): &(usize, Arc<Core>)| {
+            let is_whole = |replica: &Arc<Replica>| {
+                let voters = replica.state().descriptor.voters().map(|it| it.node_id).collect();
+                nodes == voters && !replica.status().is_joint
+            };
+            core.host.catalog_voters() == nodes
+                && core.host.replicas().iter().all(is_whole)
+                && replicas(core).iter().all(|replica| replica.fence().is_none())
+        };
+        if self.are_level() && cores.iter().all(votes) {
+            return Ok(());
+        }
+        Err("a node lacks a vote".to_owned())
     }
 
     /// Steps until a client has finished.
