@@ -23,5 +23,5 @@ async fn a_demo_starts_without_anchors_and_gives_each_node_its_id() {
     ids.sort();
     assert_eq!(ids, ["n1", "n2", "n3"]);
     let log = std::fs::read_to_string(directory.path().join("data/a1.log")).unwrap();
-    assert!(log.contains("cache_mib=64"), "the nodes share one machine: {log}");
+    assert!(log.contains("\"cache_mib\":64"), "the nodes share one machine: {log}");
 }

@@ -8,7 +8,7 @@ use anchorhold_tests::rpc::{geo_anchor, request_id};
 use anchorhold_tests::small_disks::SmallDisks;
 use anchorhold_tests::wait::until;
 
-use super::{fat_anchor, wait_for_disks};
+use super::{fat_anchor, wait_for_disks, wait_for_disks_of};
 
 /// The ballast lifts a disk from full to almost full, as by default. The log has room for more than the ballast.
 const SETTINGS: &str = "[disk]\nalmost_full_bytes = 25165824\nfull_bytes = 3145728\n\
@@ -160,6 +160,7 @@ async fn a_follower_full_of_anchors_without_maps_gets_its_replicas_back_after_de
     let (before, processes) =
         (replica_ids(&cluster, node_id).await, cluster.process_ids().unwrap());
     disks.fill(FOLLOWER, 0).unwrap();
+    wait_for_disks_of(&cluster, 1, admin_v1::DiskState::Full).await;
     for (rpc, ids) in doomed {
         let delete = |id| v1::BatchDeleteAnchorsItem { id, ..Default::default() };
         let items = ids.into_iter().map(delete).collect();
