@@ -172,8 +172,8 @@ fn find_mutants(rare: bool) {
             Mutant::MembershipPlaceholder => (53, &["src/raft/api/management.rs"]),
             Mutant::MapCountedTwice => (165, &["a loss that headroom accepted"]),
             Mutant::StaleCopyDropped => (MISSED_SPLIT, &["synced write"]),
-            Mutant::LostReplicaRecreated => (3, &["promises kept"]),
-            Mutant::LostLogIgnored => (0, &["promises kept"]),
+            Mutant::LostReplicaRecreated => (3, &["promises kept", "election safety"]),
+            Mutant::LostLogIgnored => (0, &["promises kept", "state machine safety"]),
             // The simulation has no third region, and its learners lag alike; the host tests of `consensus` find these.
             Mutant::FailoverKeepsTerm | Mutant::FailoverShortestLog => (0, &[]),
             // The simulation runs one release.

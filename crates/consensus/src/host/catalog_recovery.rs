@@ -29,7 +29,7 @@ use crate::format::replica_record::Card;
 use crate::format::wire;
 use crate::host::membership::MemberCall;
 use crate::host::{self, Host};
-use crate::log::fence::Fence;
+use crate::log::fence::{self, Fence};
 use crate::log::write;
 use crate::replica::stored_state::Standing;
 use crate::replica::{NodeParts, Replica};
@@ -208,10 +208,12 @@ pub(crate) fn last_member(
         return Ok(standing.stored_member(node));
     }
     let member = standing.last_member(parts, CATALOG_GROUP, node);
+    let is_closed = fence::of(&*seams.log, CATALOG_GROUP) == Some(Fence::Closed);
+    let lost_log =
+        StateError::FilesLost { what: "its log, and has no replica record of the catalog" };
     match seams.log.group(CATALOG_GROUP) {
-        None if seams.log.unknown_groups_may_be_lost() => {
-            Err(StateError::FilesLost { what: "its log and its replica records" })
-        }
+        None if seams.log.unknown_groups_may_be_lost() => Err(lost_log),
+        Some(_) if is_closed => Err(lost_log),
         // A purged entry may have named a later id.
         Some(_) if !standing.reaches_log() => {
             Err(StateError::FilesLost { what: "its state, its snapshots and its replica records" })

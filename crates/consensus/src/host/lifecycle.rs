@@ -263,14 +263,12 @@ impl Host {
         self.remove_half_made(descriptor).await?;
         self.may_hold(descriptor)?;
         let group = group_of(descriptor);
-        // An operator goes on for a while after its replica has become a voter.
-        let is_ordered = self.is_ordered(descriptor.shard_id, replica_id)
-            && descriptor.voters().all(|voter| voter.replica_id != replica_id);
         let other = self.replica(descriptor.shard_id);
         if other.as_ref().is_some_and(|it| it.group() == group && it.replica_id() == replica_id) {
             return Ok(());
         }
-        let origin = if is_ordered { Origin::Learner } else { Origin::Request };
+        let is_ordered = self.is_ordered(descriptor.shard_id, replica_id);
+        let origin = LostFiles(self).origin_of_request(descriptor, replica_id, is_ordered);
         if let Verdict::Refuse(why) = LostFiles(self).decide(origin, descriptor, replica_id, None) {
             return Err(format!("{replica_id} is not created: {why}"));
         }
@@ -308,7 +306,7 @@ impl Host {
             self.end(ended.shard_id);
         }
         let _opening = self.inner.opening.lock().await;
-        if is_ordered && self.is_left_over(descriptor) {
+        if origin == Origin::Learner && self.is_left_over(descriptor) {
             tracing::info!(shard = group.shard, "removing what is left of a replica");
             let erased = self.erase(group, descriptor.range, None).await;
             erased.map_err(|error| error.to_string())?;

@@ -2,19 +2,17 @@
 //!
 //! A node that has lost files cannot tell a replica that it never had from one that has left no trace.
 //! The catalog can, once its quorum has confirmed it. So after a start no empty replica is created
-//! until [`run`] has done that, and has noted in the log every replica that a lost log may have held.
+//! until [`run`] has done that, and has fenced the replicas that the catalog names and a lost log lacks.
 //!
 //! Not here: the rule (`voting`), and the catalog's own replica id (`catalog_recovery`).
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anchorhold_model::catalog::{CatalogState, Step};
-use anchorhold_model::{Epoch, ReplicaId, ShardDescriptor, ShardId};
+use anchorhold_model::{ReplicaId, ShardDescriptor};
 use anchorhold_storage::{GroupId, StateError};
 
-use super::Host;
 use super::voting::{self, Catalog, Log, Origin, Record, Verdict};
+use super::{Host, catalog_recovery};
 use crate::format::replica_record::{Birthplace, Card};
 use crate::log::fence::{self, Fence};
 use crate::read::ReadLevel;
@@ -83,23 +81,52 @@ impl LostFiles<'_> {
         {
             return Verdict::Vote;
         }
-        voting::decide(
-            origin,
-            record,
-            log_of(parts, group),
-            self.catalog_on(origin, shard, replica_id),
-        )
+        let mut log = log_of(parts, group);
+        // The catalog may not have heard of all replicas that an earlier log held.
+        if (origin, log) == (Origin::Request, Log::Empty) && self.has_ever_lost_log() {
+            log = Log::Lost;
+        }
+        voting::decide(origin, record, log, self.catalog_on(shard, replica_id))
     }
 
-    fn catalog_on(self, origin: Origin, shard: &ShardDescriptor, replica_id: ReplicaId) -> Catalog {
+    /// Why a peer asks for a replica. `is_ordered` if a running operator adds it.
+    pub(super) fn origin_of_request(
+        self,
+        shard: &ShardDescriptor,
+        replica_id: ReplicaId,
+        is_ordered: bool,
+    ) -> Origin {
         let catalog = self.0.catalog().borrow().clone();
-        let card = Card::of(replica_id, shard);
-        let known = catalog.shards.get(&shard.shard_id);
-        let is_left_out = known.is_some_and(|known| card.is_left_out_by(group_of(shard), known));
-        // A node removes its replica before the catalog hears of that.
-        let is_leaving = matches!(origin, Origin::Bootstrap | Origin::Request)
-            && has_step(&catalog, shard.shard_id, &Step::RemoveReplica(self.0.identity().node_id));
-        if is_left_out || is_leaving {
+        let mut known = catalog.shards.get(&shard.shard_id).into_iter().chain([shard]);
+        // An operator goes on for a while after its replica has become a voter.
+        if is_ordered && !known.any(|it| is_voter(it, replica_id)) {
+            return Origin::Learner;
+        }
+        // A split's child has its parent's replica ids.
+        let has_parent = self.0.replicas().iter().any(|other| {
+            other.replica_id() == replica_id
+                && other.state().descriptor.range.start.account() == shard.range.start.account()
+                && other.fence().is_none()
+        });
+        if has_parent { Origin::MissedSplit } else { Origin::Request }
+    }
+
+    /// A lost log costs a node its catalog replica, whose id counts the replacements.
+    fn has_ever_lost_log(self) -> bool {
+        let catalog = self.0.catalog_replica();
+        !catalog_recovery::may_found(&catalog) || catalog.fence().is_some_and(Fence::is_final)
+    }
+
+    fn catalog_on(self, shard: &ShardDescriptor, replica_id: ReplicaId) -> Catalog {
+        let catalog = self.0.catalog().borrow().clone();
+        let members_at = |it: &ShardDescriptor| (it.epoch.incarnation, it.epoch.conf_version);
+        let is_removed = catalog.shards.get(&shard.shard_id).is_some_and(|known| {
+            // An operator removes a replica only after the catalog has heard of its demotion.
+            let is_demoted = is_voter(shard, replica_id) && !is_voter(known, replica_id);
+            members_at(shard) < members_at(known)
+                && (is_demoted || known.replica(replica_id).is_none())
+        });
+        if is_removed {
             Catalog::Removed
         } else if *self.0.inner.is_catalog_confirmed.borrow() {
             Catalog::Current
@@ -108,36 +135,22 @@ impl LostFiles<'_> {
         }
     }
 
-    /// Writes the missing records of the replicas that are here. After a lost log it also fences every
-    /// group that may have been in it.
+    /// Writes the missing records of the replicas that the catalog names here, if they are open or the log
+    /// is lost. Fences those that a lost log lacks.
     async fn note_losses(self) -> Result<(), StateError> {
         let (host, seams) = (self.0, &self.0.parts().seams);
         let _changing = host.inner.changing.lock().await;
         let _opening = host.opening().await;
-        let (catalog, node) = (host.catalog().borrow().clone(), host.identity().node_id);
-        let is_log_lost = seams.log.unknown_groups_may_be_lost();
+        let catalog = host.catalog().borrow().clone();
         for shard in catalog.shards.values() {
-            let group = group_of(shard);
-            let named = shard.replica_on(node).map(|own| own.replica_id);
-            let open = host.replica(shard.shard_id).map(|replica| replica.replica_id());
-            if let Some(id) = named.filter(|id| is_log_lost || open == Some(*id))
+            let Some(own) = shard.replica_on(host.identity().node_id) else { continue };
+            let (group, id) = (group_of(shard), own.replica_id);
+            let is_open = host.replica(shard.shard_id).is_some_and(|it| it.replica_id() == id);
+            fence::close_if_forgotten(&seams.log, group).await?;
+            if (is_open || seams.log.unknown_groups_may_be_lost())
                 && matches!(record_of(host.parts(), group, id), Record::None | Record::Lost)
             {
                 seams.offload.blocking(|| Card::of(id, shard).write(&seams.snapshots, group))?;
-            }
-            // The catalog learns of a new member some time after the shard has it.
-            if is_log_lost
-                && (named.is_some()
-                    || host.known_card(group).is_some_and(|card| !card.is_gone)
-                    || has_step(&catalog, shard.shard_id, &Step::AddLearner(node)))
-            {
-                fence::close_if_forgotten(&seams.log, group).await?;
-            }
-        }
-        if is_log_lost {
-            for shard in unreported_children(&catalog) {
-                let group = GroupId { shard: shard.0, incarnation: Epoch::FIRST.incarnation };
-                fence::close_if_forgotten(&seams.log, group).await?;
             }
         }
         Ok(())
@@ -194,15 +207,6 @@ fn log_of(parts: &NodeParts, group: GroupId) -> Log {
     }
 }
 
-fn has_step(catalog: &CatalogState, shard: ShardId, step: &Step) -> bool {
-    catalog.operators.get(&shard).is_some_and(|record| record.operator.steps.contains(step))
-}
-
-/// The ids that were reserved for splits whose children the catalog has not heard of.
-fn unreported_children(catalog: &CatalogState) -> Vec<ShardId> {
-    let known = catalog.shards.keys().chain(catalog.removed_shards.iter());
-    let known = BTreeSet::from_iter(known.map(|shard| shard.counter()));
-    let reserved = (1..catalog.counters.next_shard).filter(|counter| !known.contains(counter));
-    let epochs = 1..=catalog.cluster_epoch();
-    reserved.flat_map(|counter| epochs.clone().map(move |it| ShardId::new(it, counter))).collect()
+fn is_voter(shard: &ShardDescriptor, replica_id: ReplicaId) -> bool {
+    shard.voters().any(|voter| voter.replica_id == replica_id)
 }

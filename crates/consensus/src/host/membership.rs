@@ -131,7 +131,10 @@ impl Host {
         expected: Epoch,
         change: &MemberChange,
     ) -> Result<Epoch, MemberError> {
-        Base::of(self, shard, expected)?.make(change).await
+        let changed = Base::of(self, shard, expected)?.make(change).await;
+        // The operator's next step may wait until the catalog has heard of this one.
+        self.births().told.notify_one();
+        changed
     }
 
     /// Tells a node the members of a shard, in the background. It removes its replica if they prove that it

@@ -628,13 +628,13 @@ impl Host {
         if let (Verdict::Refuse(_), Some(known)) = (verdict, known) {
             return self.drop_outdated(birth, known).await;
         }
-        // The fence first: after a crash, the record alone would vouch for the replica.
         lost_files::enforce(parts, group, verdict).await?;
+        // The log first: a child that has a record and no log has lost it.
+        pending_splits::begin_log(&parts.seams.log, birth).await?;
         if known.is_none_or(|known| known.replica_id != id.0) {
             let card = Card { born_of: place, ..Card::of(id, &birth.child) };
             card.write(&parts.seams.snapshots, group)?;
         }
-        pending_splits::begin_log(&parts.seams.log, birth).await?;
         self.settle_if_filed(group)?;
         let parent = self.replica(birth.parent);
         self.open(group, own.replica_id, false).await?;

@@ -17,7 +17,10 @@ pub(super) enum Origin {
     Split,
     /// The catalog names it at its shard's first epoch.
     Bootstrap,
-    /// A leader or a voter asks for a member that this node lacks.
+    /// A leader or a voter asks for it, and this node has a sound replica with that id in the same account.
+    /// So it may have learned of a split from the parent's snapshot.
+    MissedSplit,
+    /// A leader or a voter asks for any other member that this node lacks.
     Request,
     /// A running operator adds it as a learner.
     Learner,
@@ -54,7 +57,7 @@ pub(super) enum Log {
 pub(super) enum Catalog {
     /// No quorum has confirmed it since the start, so it may be older than what the node has done.
     Unconfirmed,
-    /// The shard has removed the id, or is removing it.
+    /// The shard has removed the id, or has taken its vote away.
     Removed,
     /// Nothing against it.
     Current,
@@ -71,14 +74,14 @@ pub(super) enum Verdict {
 }
 
 pub(super) fn decide(origin: Origin, record: Record, log: Log, catalog: Catalog) -> Verdict {
-    use Origin::{Bootstrap, Learner, Request, Restart, Split};
+    use Origin::{Bootstrap, Learner, MissedSplit, Request, Restart, Split};
 
     match (origin, record, log, catalog) {
         (_, Record::Removed, ..) => Verdict::Refuse("it was on this node and is gone"),
         // These have rows, which must not wait for the catalog. A removal drops the log, so an empty
         // one proves nothing where the tombstone may be lost.
         (Restart | Split, _, Log::Lost, _)
-        | (Restart | Split, Record::Lost, Log::Empty, _)
+        | (Restart | Split, Record::Lost | Record::Split, Log::Empty, _)
         | (Restart, Record::None, Log::Empty, _)
         | (Split, Record::None, Log::Empty, Catalog::Removed) => Verdict::Fence,
         (Restart | Split, ..) => Verdict::Vote,
@@ -91,11 +94,13 @@ pub(super) fn decide(origin: Origin, record: Record, log: Log, catalog: Catalog)
         (_, Record::Lost, ..) => Verdict::Refuse("its replica record is damaged"),
         (_, _, Log::Lost, _) => Verdict::Refuse("this node has lost its log"),
         // Only at a shard's first epoch can the whole log be replayed on an empty state.
-        (Request | Learner, _, Log::Entries, _) | (_, Record::Split, ..) => {
-            Verdict::Refuse("this node has lost its snapshot file")
-        }
+        (MissedSplit | Request | Learner, _, Log::Entries, _)
+        | (_, Record::Split, ..)
+        | (Request, Record::Created, ..) => Verdict::Refuse("this node has lost its snapshot file"),
         // With a record, a crash came between that and the replica's first file.
-        (Bootstrap | Request | Learner, Record::None | Record::Created, ..) => Verdict::Vote,
+        (Bootstrap | MissedSplit | Request | Learner, Record::None | Record::Created, ..) => {
+            Verdict::Vote
+        }
     }
 }
 
@@ -110,12 +115,12 @@ mod tests {
     /// Each cell has the verdicts for a current catalog, an unconfirmed one, and one that has removed the id.
     #[test]
     fn every_origin_has_a_verdict_for_all_evidence() {
-        use Origin::{Bootstrap, Learner, Request, Restart, Split};
+        use Origin::{Bootstrap, Learner, MissedSplit, Request, Restart, Split};
 
         let records = [Record::None, Record::Lost, Record::Created, Record::Split, Record::Removed];
         let mut table =
-            "origin    record  empty log            entries              lost log\n".to_owned();
-        for origin in [Restart, Split, Bootstrap, Request, Learner] {
+            "origin      record  empty log            entries              lost log\n".to_owned();
+        for origin in [Restart, Split, Bootstrap, MissedSplit, Request, Learner] {
             for record in records {
                 let cell = |log| {
                     let catalogs = [Catalog::Current, Catalog::Unconfirmed, Catalog::Removed];
@@ -129,36 +134,41 @@ mod tests {
                 };
                 let cells = [Log::Empty, Log::Entries, Log::Lost].map(cell).join("   ");
                 let (origin, record) = (format!("{origin:?}"), format!("{record:?}"));
-                writeln!(table, "{origin:10}{record:8}{}", cells.trim_end()).unwrap();
+                writeln!(table, "{origin:12}{record:8}{}", cells.trim_end()).unwrap();
             }
         }
         expect![[r#"
-            origin    record  empty log            entries              lost log
-            Restart   None    fence fence fence    vote  vote  vote     fence fence fence
-            Restart   Lost    fence fence fence    vote  vote  vote     fence fence fence
-            Restart   Created vote  vote  vote     vote  vote  vote     fence fence fence
-            Restart   Split   vote  vote  vote     vote  vote  vote     fence fence fence
-            Restart   Removed -     -     -        -     -     -        -     -     -
-            Split     None    vote  vote  fence    vote  vote  vote     fence fence fence
-            Split     Lost    fence fence fence    vote  vote  vote     fence fence fence
-            Split     Created vote  vote  vote     vote  vote  vote     fence fence fence
-            Split     Split   vote  vote  vote     vote  vote  vote     fence fence fence
-            Split     Removed -     -     -        -     -     -        -     -     -
-            Bootstrap None    vote  -     -        vote  -     -        -     -     -
-            Bootstrap Lost    -     -     -        -     -     -        -     -     -
-            Bootstrap Created vote  -     -        vote  -     -        -     -     -
-            Bootstrap Split   -     -     -        -     -     -        -     -     -
-            Bootstrap Removed -     -     -        -     -     -        -     -     -
-            Request   None    vote  -     -        -     -     -        -     -     -
-            Request   Lost    -     -     -        -     -     -        -     -     -
-            Request   Created vote  -     -        -     -     -        -     -     -
-            Request   Split   -     -     -        -     -     -        -     -     -
-            Request   Removed -     -     -        -     -     -        -     -     -
-            Learner   None    vote  -     -        vote  -     -        vote  -     -
-            Learner   Lost    vote  -     -        vote  -     -        vote  -     -
-            Learner   Created vote  -     -        -     -     -        -     -     -
-            Learner   Split   -     -     -        -     -     -        -     -     -
-            Learner   Removed -     -     -        -     -     -        -     -     -
+            origin      record  empty log            entries              lost log
+            Restart     None    fence fence fence    vote  vote  vote     fence fence fence
+            Restart     Lost    fence fence fence    vote  vote  vote     fence fence fence
+            Restart     Created vote  vote  vote     vote  vote  vote     fence fence fence
+            Restart     Split   fence fence fence    vote  vote  vote     fence fence fence
+            Restart     Removed -     -     -        -     -     -        -     -     -
+            Split       None    vote  vote  fence    vote  vote  vote     fence fence fence
+            Split       Lost    fence fence fence    vote  vote  vote     fence fence fence
+            Split       Created vote  vote  vote     vote  vote  vote     fence fence fence
+            Split       Split   fence fence fence    vote  vote  vote     fence fence fence
+            Split       Removed -     -     -        -     -     -        -     -     -
+            Bootstrap   None    vote  -     -        vote  -     -        -     -     -
+            Bootstrap   Lost    -     -     -        -     -     -        -     -     -
+            Bootstrap   Created vote  -     -        vote  -     -        -     -     -
+            Bootstrap   Split   -     -     -        -     -     -        -     -     -
+            Bootstrap   Removed -     -     -        -     -     -        -     -     -
+            MissedSplit None    vote  -     -        -     -     -        -     -     -
+            MissedSplit Lost    -     -     -        -     -     -        -     -     -
+            MissedSplit Created vote  -     -        -     -     -        -     -     -
+            MissedSplit Split   -     -     -        -     -     -        -     -     -
+            MissedSplit Removed -     -     -        -     -     -        -     -     -
+            Request     None    vote  -     -        -     -     -        -     -     -
+            Request     Lost    -     -     -        -     -     -        -     -     -
+            Request     Created -     -     -        -     -     -        -     -     -
+            Request     Split   -     -     -        -     -     -        -     -     -
+            Request     Removed -     -     -        -     -     -        -     -     -
+            Learner     None    vote  -     -        vote  -     -        vote  -     -
+            Learner     Lost    vote  -     -        vote  -     -        vote  -     -
+            Learner     Created vote  -     -        -     -     -        -     -     -
+            Learner     Split   -     -     -        -     -     -        -     -     -
+            Learner     Removed -     -     -        -     -     -        -     -     -
         "#]]
         .assert_eq(&table);
     }

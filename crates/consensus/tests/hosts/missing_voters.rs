@@ -37,6 +37,21 @@ async fn a_child_elects_a_leader_with_the_vote_of_a_node_that_missed_the_split()
     let child = split(&cluster, shard, 1).await;
     ids.extend(write_until_purged(&cluster, away, [shard, child]).await);
     let leader = cluster.leader_of(child).await;
+    // A plan to remove the node changes nothing: it needs a leader too.
+    let (host, node) = (cluster.nodes[leader].host().clone(), cluster.nodes[away].identity.node_id);
+    let epoch = host.replica(child).unwrap().state().descriptor.epoch;
+    eventually("the catalog has the child", || {
+        (host.catalog().borrow().shards.get(&child)?.epoch == epoch).then_some(())
+    })
+    .await;
+    let demote = Step::ChangeVoters { add: Vec::new(), remove: vec![node] };
+    let (steps, reason) = (vec![demote, Step::RemoveReplica(node)], Reason::ReplicaBalance(node));
+    let operators = vec![Operator { shard_id: child, epoch, steps, reason, live_voters: 2 }];
+    let start = CatalogCommand::StartOperators { operators, deadline: Timestamp(u64::MAX) };
+    host.propose_catalog(start, PATIENCE).await.unwrap();
+    let runs = || host.catalog().borrow().operators.get(&child).map(drop);
+    eventually("the operator runs", runs).await;
+    drop(host);
     cluster.nodes[leader].crash(true).await;
     cluster.restart(away).await;
     assert_eq!(settle(&cluster, whole).await.len(), 2);

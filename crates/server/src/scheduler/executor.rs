@@ -164,7 +164,13 @@ impl Core {
         }
         let step = record.operator.steps.get(position).map(ToString::to_string);
         let what = step.unwrap_or_default();
+        let catalog = self.catalog();
+        let is_listed_voter = |node| {
+            catalog.shards.get(&shard).is_some_and(|it| it.voters().any(|own| own.node_id == node))
+        };
         match next_move(&record, position, &now, |node| self.host.may_lead(node)) {
+            // If that node loses the replica's tombstone, only the catalog keeps the id from voting again.
+            Move::Change(MemberChange::RemoveLearner { node }) if is_listed_voter(node) => {}
             Move::Change(change) => self.take_step(&replica, &record, change),
             Move::Split => self.take_split(&record),
             Move::Merge(target) => self.take_merge(&record, target),

@@ -167,6 +167,17 @@ async fn a_replica_that_has_left_no_trace_is_not_created_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_loses_its_records_one_start_after_its_log_refuses_to_start() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.stop_all().await;
+    Loss { log: true, ..Loss::default() }.inflict(cluster.dir(LOSING));
+    cluster.restart(LOSING).await;
+    cluster.stop(LOSING).await;
+    Loss { log: false, ..Loss::ALL }.inflict(cluster.dir(LOSING));
+    assert!(cluster.try_restart(LOSING, |_| {}).await.unwrap_err().is_files_lost());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: starts a cluster for each of 27 losses"]
 async fn no_subset_of_a_nodes_files_takes_an_acknowledged_write_with_it() {
     let losses = (1..32).map(|bits: u8| {
