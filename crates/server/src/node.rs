@@ -450,7 +450,11 @@ async fn open_stores(
     if seams.hooks.has(anchorhold_consensus::hooks::Mutant::StampAtStart) {
         data_format::write(&config.data_dir, DATA_FORMAT)?;
     }
-    let open = || seams.open.open(&config.data_dir, &config.disk, disk.free());
+    let has_identity = data_dir.identity()?.is_some();
+    #[cfg(debug_assertions)]
+    let has_identity =
+        has_identity && !seams.hooks.has(anchorhold_consensus::hooks::Mutant::LostLogIgnored);
+    let open = || seams.open.open(&config.data_dir, &config.disk, disk.free(), has_identity);
     let stores = seams.offload.blocking(open)?;
     Ok((Arc::new(disk), stores))
 }
