@@ -79,6 +79,17 @@ pub enum NodeError {
         /// The peer's format.
         format: u32,
     },
+    /// The directory must be migrated, and a peer that runs cannot be asked for its format.
+    #[error(
+        "this data directory must be migrated, but the TLS handshake with the node at {address} fails: \
+         {reason}. Nothing was changed. Correct the certificates, or stop all nodes first"
+    )]
+    PeerUnchecked {
+        /// The peer's address.
+        address: String,
+        /// Why the handshake fails.
+        reason: String,
+    },
     /// It was started for salvage, and no failover is known to name it.
     #[error(
         "`salvage` is only for a node that a region failover has fenced, or a recovery, and neither this data \

@@ -17,6 +17,7 @@ use anchorhold_consensus::{Dial, PREVIOUS_FORMAT};
 use anchorhold_model::NodeId;
 use anchorhold_proto::peer_v1::ProtocolRange;
 use anchorhold_proto::peer_v1::peer_client::PeerClient;
+use anchorhold_tls::HandshakeError;
 use futures::future::join_all;
 use tonic::Code;
 
@@ -26,38 +27,52 @@ use crate::error::NodeError;
 /// Longest wait for the peers, which are all asked at once. One that is silent counts as stopped.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Migrates a directory, if it needs that. Call it before any store is opened.
-/// `peers` are the addresses (`host:port`) at which the other nodes may run.
+/// Whether a directory needs [`run`]. Changes nothing. `peers` are the addresses (`host:port`) at which the
+/// other nodes may run.
 ///
 /// # Errors
-/// [`NodeError::OlderClusterRuns`], and nothing was changed; or the stamp cannot be read or written.
-pub(crate) async fn run(
+/// If it needs that and must not have it, because an older cluster runs or may run; or the stamp cannot be read.
+pub(crate) async fn check(
     dir: &Path,
     peers: BTreeSet<String>,
     dial: &dyn Dial,
-) -> Result<(), NodeError> {
-    let found = data_format::of(dir)?;
-    if PREVIOUS_FORMAT <= found {
-        return Ok(());
+) -> Result<bool, NodeError> {
+    if PREVIOUS_FORMAT <= data_format::of(dir)? {
+        return Ok(false);
     }
-    let formats = join_all(peers.iter().map(|address| format_at(address, dial))).await;
-    for (address, format) in peers.into_iter().zip(formats) {
-        if let Some(format) = format.filter(|format| *format < PREVIOUS_FORMAT) {
-            return Err(NodeError::OlderClusterRuns { address, format });
-        }
-    }
+    let checks = join_all(peers.into_iter().map(|address| check_peer(address, dial))).await;
+    checks.into_iter().collect::<Result<(), _>>().map(|()| true)
+}
+
+/// Migrates a directory. Call it before any store is opened.
+///
+/// # Errors
+/// If the stamp cannot be written.
+pub(crate) fn run(dir: &Path) -> Result<(), NodeError> {
     data_format::write(dir, PREVIOUS_FORMAT)?;
-    tracing::info!(from = found, to = PREVIOUS_FORMAT, "raised the format of the data directory");
+    tracing::info!(to = PREVIOUS_FORMAT, "raised the format of the data directory");
     Ok(())
 }
 
-/// The format stamp of the node at an address; `None` if no node answers there.
-async fn format_at(address: &str, dial: &dyn Dial) -> Option<u32> {
-    let mut client = PeerClient::new(dial.probe_channel(NodeId(0), address).ok()?);
+async fn check_peer(address: String, dial: &dyn Dial) -> Result<(), NodeError> {
+    let Ok(channel) = dial.probe_channel(NodeId(0), &address) else { return Ok(()) };
     let own = ProtocolRange { min: PREVIOUS_FORMAT, max: DATA_FORMAT };
-    match tokio::time::timeout(ASK_TIMEOUT, client.get_protocol(own)).await.ok()? {
-        Ok(offered) => Some(offered.into_inner().min),
+    let mut client = PeerClient::new(channel);
+    let format = match tokio::time::timeout(ASK_TIMEOUT, client.get_protocol(own)).await {
+        Ok(Ok(offered)) => offered.into_inner().min,
         // The first release has neither this method nor a stamp.
-        Err(status) => (status.code() == Code::Unimplemented).then_some(UNSTAMPED_FORMAT),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => UNSTAMPED_FORMAT,
+        Ok(Err(status)) => {
+            let refusal = HandshakeError::find(&status).filter(|it| it.is_permanent());
+            let reason = refusal.map(|it| it.to_string());
+            return reason
+                .map_or(Ok(()), |reason| Err(NodeError::PeerUnchecked { address, reason }));
+        }
+        Err(_) => return Ok(()),
+    };
+    if format < PREVIOUS_FORMAT {
+        Err(NodeError::OlderClusterRuns { address, format })
+    } else {
+        Ok(())
     }
 }

@@ -438,19 +438,24 @@ async fn open_stores(
     seams: &NodeSeams,
 ) -> Result<(Arc<Disk>, Stores), NodeError> {
     let disk = Disk::new(Arc::clone(&seams.open), &config.data_dir, config.disk.clone());
-    disk.prepare().await;
-    // A new node has no peers to ask: `identify` gives it the stamp of its cluster.
-    let mut peers = BTreeSet::new();
-    if data_dir.identity()?.is_some() {
-        peers.extend(data_dir.peers().into_iter().map(|(_, address)| address));
-        peers.extend(config.join.iter().cloned());
+    // A new node has nothing to migrate: `identify` gives it the stamp of its cluster.
+    let identity = data_dir.identity()?;
+    let mut must_migrate = false;
+    if let Some(identity) = &identity {
+        // Another cluster may run at this node's former addresses.
+        let peers = data_dir.peers().into_iter().filter(|(node, _)| *node != identity.node_id);
+        let peers = peers.map(|(_, address)| address).chain(config.join.iter().cloned());
+        must_migrate = migrate::check(&config.data_dir, peers.collect(), &*seams.dial).await?;
     }
-    migrate::run(&config.data_dir, peers, &*seams.dial).await?;
+    disk.prepare().await;
+    if must_migrate {
+        migrate::run(&config.data_dir)?;
+    }
     #[cfg(debug_assertions)]
     if seams.hooks.has(anchorhold_consensus::hooks::Mutant::StampAtStart) {
         data_format::write(&config.data_dir, DATA_FORMAT)?;
     }
-    let has_identity = data_dir.identity()?.is_some();
+    let has_identity = identity.is_some();
     #[cfg(debug_assertions)]
     let has_identity =
         has_identity && !seams.hooks.has(anchorhold_consensus::hooks::Mutant::LostLogIgnored);

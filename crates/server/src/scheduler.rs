@@ -39,13 +39,6 @@ pub mod presplit;
 pub mod split;
 pub mod merge;
 
-/// The former path of [`executor`], with the types that it used to define.
-#[doc(hidden)]
-pub mod operate {
-    pub use crate::core::operator_steps::Steps;
-    pub use crate::protocol::Standing;
-}
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -349,7 +349,7 @@ impl RefusalView {
     }
 }
 
-/// Why a change is not made, and what to do. Nodes of the first release send no `detail`.
+/// Why a change is not made, and what to do.
 pub(super) fn explanation(cause: &str, detail: &str, remedy: &str) -> String {
     format!("{}; {remedy}", if detail.is_empty() { cause } else { detail })
 }

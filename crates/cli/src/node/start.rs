@@ -181,7 +181,12 @@ async fn serve(args: &StartArgs, config: NodeConfig) -> anyhow::Result<()> {
 
 /// A refused data directory gets the exit code after which a supervisor does not start it again.
 fn with_exit(error: NodeError) -> anyhow::Error {
-    if matches!(error, NodeError::Copied { .. } | NodeError::OlderClusterRuns { .. }) {
+    if matches!(
+        error,
+        NodeError::Copied { .. }
+            | NodeError::OlderClusterRuns { .. }
+            | NodeError::PeerUnchecked { .. }
+    ) {
         return Failure::new(Exit::Usage, error.to_string(), "").into();
     }
     if error.is_files_lost() {

@@ -257,7 +257,7 @@ fn first_choice(core: &Core, shard: &ShardDescriptor) -> Option<NodeId> {
     found.or(shard.replicas.first().map(|replica| replica.node_id))
 }
 
-/// `None` if the node does not answer, or is of a release without watches.
+/// `None` if the node does not answer.
 async fn ask(core: &Core, node: NodeId, call: ChangesCall) -> Option<ChangesReply> {
     if node == core.place.node {
         return Some(changes::serve(core, call).await);

@@ -309,3 +309,19 @@ async fn init_creates_no_cluster_beside_a_node_whose_certificate_is_not_trusted(
     assert!(matches!(refused, NodeError::Join(_)), "{refused}");
     member.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_does_not_migrate_beside_a_peer_whose_handshake_fails() {
+    let mut cluster = Cluster::start(2).await;
+    let cas = ["one", "other"].map(|name| Authority::new(name, 9).unwrap());
+    let [own, foreign] = cas.each_ref().map(|ca| Files::new(ca, &[ca]));
+    cluster.stop_all().await;
+    cluster.try_restart(0, |config| config.tls = own.config(TlsMode::Required)).await.unwrap();
+    let (stamp, old) = (cluster.dir(1).join("format"), r#"{"data_format":8,"written_by":"0.7.0"}"#);
+    std::fs::write(&stamp, old).unwrap();
+    let started = cluster.try_restart(1, |config| config.tls = foreign.config(TlsMode::Required));
+    let refusal = started.await.unwrap_err();
+    assert!(matches!(refusal, NodeError::PeerUnchecked { .. }), "{refusal}");
+    assert_eq!(std::fs::read_to_string(stamp).unwrap(), old);
+    cluster.stop_all().await;
+}
