@@ -275,12 +275,6 @@ impl Xml {
                 listed(documents)
             ));
         }
-        if archive.is_some_and(|it| it.has_duplicate_names) {
-            notices.push(
-                "the archive has several files of one name, and only the last of them counts"
-                    .to_owned(),
-            );
-        }
         if !skipped.is_empty() {
             notices.push(format!("other files of the archive are left out: {}", listed(skipped)));
         }

@@ -1,7 +1,8 @@
 //! The KML files of a ZIP archive (KMZ), one after the other.
 
-use std::io::{self, BufReader, ErrorKind, Seek as _, SeekFrom};
+use std::io::{self, BufReader, ErrorKind, Read as _, Seek as _, SeekFrom};
 
+use encoding_rs::{Encoding, UTF_8};
 use tempfile::SpooledTempFile;
 use zip::result::ZipError;
 use zip::{CompressionMethod, ZipArchive};
@@ -17,6 +18,8 @@ const RATIO_MAX: u64 = 200;
 const SMALL_BYTES: usize = 4 << 20;
 /// Entries of an archive, at most.
 const ENTRIES_MAX: usize = 65_535;
+/// The first bytes of a file, which hold its XML declaration.
+const HEAD_BYTES: u64 = 1 << 10;
 /// Bytes of an entry's name that are remembered, at most.
 const NAME_BYTES_MAX: usize = 256;
 
@@ -26,8 +29,6 @@ pub(crate) struct Archive {
     /// The names of the KML files, and of the other files.
     pub(crate) documents: Vec<String>,
     pub(crate) skipped: Vec<String>,
-    /// Of files with one name, the library shows only the last.
-    pub(crate) has_duplicate_names: bool,
 }
 
 impl Archive {
@@ -39,8 +40,13 @@ impl Archive {
             let problem = format!("the ZIP archive has more than {ENTRIES_MAX} files; unpack it");
             return Err(Error::Malformed(problem));
         }
-        let mut archive =
-            Self { has_duplicate_names: zip.has_duplicate_names(), ..Self::default() };
+        // The library would show only the last of them.
+        if zip.has_duplicate_names() {
+            let problem =
+                "the ZIP archive has several files of one name; unpack it, and import each";
+            return Err(Error::Malformed(problem.to_owned()));
+        }
+        let (mut archive, mut first_encoding) = (Self::default(), None);
         // The digest of an import takes the files in the order in which they are stored.
         let mut order = Vec::from_iter(0..zip.len());
         order.sort_by_key(|index| zip.by_index_data(*index).map_or(0, |it| it.header_start()));
@@ -67,7 +73,17 @@ impl Archive {
             inflated = inflated.saturating_add(entry.size());
             check_size(inflated, packed)?;
             let mut file = zip.by_index(index).map_err(unreadable)?;
-            io::copy(&mut file, &mut kml).map_err(|error| unreadable(error.into()))?;
+            let (mut head, failed) = (Vec::new(), |error: io::Error| unreadable(error.into()));
+            file.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(failed)?;
+            // The files are decoded as one text.
+            let marked = Encoding::for_bom(&head).map(|(marked, _)| marked);
+            let encoding = marked.or_else(|| crate::xml::declared_encoding(&head)).unwrap_or(UTF_8);
+            if *first_encoding.get_or_insert(encoding) != encoding {
+                let problem =
+                    "the archive's KML files differ in their encodings; unpack it, and import each";
+                return Err(Error::Malformed(problem.to_owned()));
+            }
+            io::copy(&mut head.as_slice().chain(file), &mut kml).map_err(failed)?;
             archive.documents.push(name);
         }
         if archive.documents.is_empty() {

@@ -235,13 +235,21 @@ fn the_digest_of_an_archive_is_that_of_its_kml_files_as_they_are_stored() {
 }
 
 #[test]
-fn an_encrypted_file_and_a_repeated_name_are_reported() {
+fn an_encrypted_file_and_a_repeated_name_are_refused() {
     let mut bytes = zip(&[("a.kml", "<kml/>"), ("b.kml", KML)], USUAL);
     let last = directory(&bytes)[1];
     bytes[last + 46] = b'a';
-    file(None, &bytes).gives(&KML_ROWS).says("several files of one name");
+    file(None, &bytes).fails_with(&["several files of one name"]);
+    bytes[last + 46] = b'b';
     bytes[last + 8] |= 1;
-    file(None, &bytes).fails_with(&["a.kml in the ZIP archive is encrypted"]);
+    file(None, &bytes).fails_with(&["b.kml in the ZIP archive is encrypted"]);
+}
+
+#[test]
+fn an_archive_whose_files_differ_in_their_encodings_is_refused() {
+    let latin = "<?xml version='1.0' encoding='ISO-8859-1'?><kml/>";
+    let bytes = zip(&[("a.kml", latin), ("b.kml", KML)], USUAL);
+    file(None, bytes).fails_with(&["differ in their encodings"]);
 }
 
 #[test]
