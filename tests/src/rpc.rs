@@ -8,7 +8,6 @@ use anchorhold_proto::admin_v1::placement_service_client::PlacementServiceClient
 use anchorhold_proto::v1;
 use anchorhold_proto::v1::anchor_service_client::AnchorServiceClient;
 use anchorhold_proto::v1::locate_service_client::LocateServiceClient;
-use anchorhold_proto::v1::routing_service_client::RoutingServiceClient;
 use bytes::{Buf, BufMut, Bytes};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -69,11 +68,6 @@ impl Rpc {
     /// The locate service.
     pub fn locates(&self) -> LocateServiceClient<Channel> {
         LocateServiceClient::new(self.channel()).max_decoding_message_size(REPLY_BYTES_MAX)
-    }
-
-    /// The routing service.
-    pub fn routing(&self) -> RoutingServiceClient<Channel> {
-        RoutingServiceClient::new(self.channel())
     }
 
     /// The operators' account service.

@@ -338,7 +338,7 @@ export interface CreateTokenRequest {
   /** In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does. */
   ownSubject: string;
   /** The groups whose restricted anchors it sees: at most 100 names of 1 to 64 bytes. */
-  groups: string[];
+  groups?: string[];
 }
 
 /** Response of CreateToken. */
@@ -457,13 +457,13 @@ export interface Filter {
   /** Tags of which the anchor must have at least one, if any are given. At most 32. */
   tagsAny: string[];
   /** The creator that the anchor must have, at most 128 bytes. Empty means any. */
-  creator: string;
+  creator?: string;
   /** The id of an anchor that the anchor must have a link to. Empty means any. */
-  linkedTo: string;
+  linkedTo?: string;
   /** The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map. */
-  featureMapFormat: string;
+  featureMapFormat?: string;
   /** A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority > 3`. Empty means none. A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>`, `>=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value in any case, and `FIELD IN ("A", "B")` tests for one of up to 100 values. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or a date, which means 00:00 UTC; a time without an offset is UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings. */
-  expression: string;
+  expression?: string;
 }
 
 /** Request of ForgetErasure. */
@@ -603,7 +603,7 @@ export interface HostAnchorRequest {
   /** A LandmarkMap that the device has built, in place of `frames` and `tracking_from_anchor`. The summary then has only what the map states. */
   featureMap?: FeatureMap;
   /** With `feature_map`: the `view_arc_deg` of its summary, [0, 180]. */
-  viewArcDeg: number;
+  viewArcDeg?: number;
 }
 
 /** Response of HostAnchor. */
@@ -687,7 +687,7 @@ export interface ListAnchorsRequest {
   /** The `digest` that this page had before. If it still has it, the response leaves its anchors out. It may differ from page to page. */
   knownDigest?: string;
   /** `create_time` or `update_time`, optionally followed by ` desc`; equal times are ordered by ascending id. Empty orders by id. By `update_time`, an anchor that changes while pages are read can be repeated or missed. */
-  orderBy: string;
+  orderBy?: string;
 }
 
 /** Response of ListAnchors. */
@@ -791,19 +791,19 @@ export interface LocalizeRequest {
   /** In the maps of the anchors that share the most of these radio ids, at most 1,024. Only one of anchors, position, radio is set. */
   radio?: RadioIds;
   /** Anchors that are not searched, by id or alias, such as those that are resolved already; at most 256. They are neither results nor misses. */
-  skipIds: string[];
+  skipIds?: string[];
   /** Leaves `inlier_keypoints` and `inlier_landmarks` empty; they are most of a response. */
-  omitInliers: boolean;
+  omitInliers?: boolean;
   /** Fills `linked`, for an observation with `tracking_from_camera`. */
-  includeLinked: boolean;
+  includeLinked?: boolean;
   /** Leaves out the second, thorough search among many candidates and the try by ALIKED, which take most of the time of a miss. Set it if a larger frame follows a miss. */
-  firstSearchOnly: boolean;
+  firstSearchOnly?: boolean;
   /** Only linked anchors that pass, such as those of one creator; its `linked_to` must be empty. */
   linkedFilter?: Filter;
   /** The frame's time in seconds, on any clock of the device that does not go back; finite. With it, a tracked frame that has gravity and RootSIFT features or an image is solved together with `evidence`, which finds far more anchors. */
   timeS?: number;
   /** The `evidence` of the last response, unchanged; at most 8,192 bytes. Requires `time_s`. Drop it when the tracking is reset or jumps. */
-  evidence: Base64;
+  evidence?: Base64;
 }
 
 /** Response of Localize. */
@@ -827,11 +827,11 @@ export interface LocalizeResponse {
   /** Whether `linked` may lack anchors: there are more than 100, or a shard did not answer. ListAnchors with `filter.linked_to` gives all that link to a result, also to a token for known ids. */
   linkedTruncated: boolean;
   /** With `time_s`: the matches of the last 30 s that have not given a trusted pose yet. Opaque. Send it with the next frame of the same tracking session, whichever anchors that asks for. */
-  evidence: Base64;
+  evidence?: Base64;
   /** With `time_s`: how near the likeliest candidate without a trusted result is to one, [0, 1). It can fall. */
-  progress: number;
+  progress?: number;
   /** With `time_s`: what the user can do to find that candidate. */
-  hint: ResolveHint;
+  hint?: ResolveHint;
 }
 
 /** The camera's pose relative to one anchor. */
@@ -1020,7 +1020,7 @@ export interface Observation {
   /** The image, in place of `keypoints` and `descriptors`: 8-bit gray, row by row from the top, without padding, so exactly `camera.width` times `camera.height` bytes. At most 1,048,576 pixels, and at least 48 a side; 640 x 480 is enough. The node extracts RootSIFT features and keeps no pixel. Fails with PIXELS_DISABLED on a node that does not accept images. */
   pixels: Base64;
   /** The image as a JPEG file of at most 1 MiB, in place of `pixels` and within their limits: baseline, not progressive, gray or in color, and of the camera's size. EXIF is ignored, its orientation too. Quality 70 is enough. A node that takes it lists the feature `jpeg` in GetServerInfo. */
-  jpeg: Base64;
+  jpeg?: Base64;
 }
 
 /** Where something is and how it is turned. Rigid: there is no scale. */
@@ -1149,9 +1149,9 @@ export interface SetFeatureMapRequest {
   /** Names the request, a UUID as text. Empty: see AnchorService. */
   requestId: string;
   /** For the anchor's FeatureMapSummary, as when a hosted map is copied. 0 means unknown. */
-  landmarks: number;
+  landmarks?: number;
   /** The same, in whole degrees, [0, 180]. Used only with `landmarks`. */
-  viewArcDeg: number;
+  viewArcDeg?: number;
 }
 
 /** Response of SetFeatureMap. */
@@ -1302,7 +1302,7 @@ export interface WatchRequest {
   /** Continues after the response that had this token. `space`, `region` and `filter` must be the same as in that stream. Empty starts at the present. */
   resumeToken: string;
   /** Whether responses with events may leave out `resume_token`, which grows with the shards watched. Progress marks have one, and so has a busy stream about every 5 s. Resuming repeats the events that came after the last token. */
-  sparseResumeTokens: boolean;
+  sparseResumeTokens?: boolean;
 }
 
 /** One response of Watch, at most 4 MiB. Without events it is a progress mark, sent after 5 s of silence. */

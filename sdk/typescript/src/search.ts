@@ -37,8 +37,8 @@ export class SearchState {
 
   /** Takes progress and hint from the response to a search. */
   advise(response: LocalizeResponse): void {
-    const hint = HINTS[response.hint];
-    [this.hint, this.progress] = hint ? [hint, response.progress] : estimate(response);
+    const hint = HINTS[response.hint ?? ""];
+    [this.hint, this.progress] = hint ? [hint, response.progress ?? 0] : estimate(response);
   }
 }
 

@@ -55,17 +55,37 @@ fn typescript_name(kind: &Kind) -> &str {
     }
 }
 
-/// The protos of the last release.
+/// The protos of 0.8.0. Later releases must not replace them here: an optional field stays optional.
 fn released_protos() -> DescriptorPool {
     let bytes = std::fs::read(root().join("tests/releases/dc38d13/descriptor.binpb")).unwrap();
     DescriptorPool::decode(bytes.as_slice()).unwrap()
 }
 
-/// A field that was added to a message of the last release is optional: that release's nodes do not send it,
-/// and its programs' literals lack it.
+/// The fields without presence that the TypeScript SDK of 0.8.0 declares as optional.
+const OPTIONAL_FIELDS: [(&str, &[&str]); 9] = [
+    ("CreateTokenRequest", &["groups"]),
+    ("Filter", &["creator", "linked_to", "feature_map_format", "expression"]),
+    ("HostAnchorRequest", &["view_arc_deg"]),
+    ("ListAnchorsRequest", &["order_by"]),
+    (
+        "LocalizeRequest",
+        &["skip_ids", "omit_inliers", "include_linked", "first_search_only", "evidence"],
+    ),
+    ("LocalizeResponse", &["evidence", "progress", "hint"]),
+    ("Observation", &["jpeg"]),
+    ("SetFeatureMapRequest", &["landmarks", "view_arc_deg"]),
+    ("WatchRequest", &["sparse_resume_tokens"]),
+];
+
+/// A field that was added to a message later is optional too, because programs' literals lack it.
 fn is_optional(field: &FieldDescriptor, released: &DescriptorPool) -> bool {
-    let message = released.get_message_by_name(field.parent_message().full_name());
-    field.supports_presence() || message.is_some_and(|it| it.get_field(field.number()).is_none())
+    let parent = field.parent_message();
+    let message = released.get_message_by_name(parent.full_name());
+    field.supports_presence()
+        || OPTIONAL_FIELDS
+            .iter()
+            .any(|(of, all)| *of == parent.name() && all.contains(&field.name()))
+        || message.is_some_and(|it| it.get_field(field.number()).is_none())
 }
 
 const TYPESCRIPT_HEAD: &str = r#"
