@@ -77,11 +77,6 @@ impl History {
         number
     }
 
-    /// The number of an anchor that clients know.
-    pub fn known(&self, id: &str) -> Option<usize> {
-        self.numbers.get(id).copied()
-    }
-
     /// The operations of each anchor, in the order of their answers.
     pub fn by_anchor(&self) -> Vec<Vec<&Operation>> {
         let mut groups = vec![Vec::new(); self.anchors.len()];

@@ -153,12 +153,10 @@ pub struct Row {
     pub settings: &'static [&'static str],
     /// Whether the node must be one that can be broken on command.
     pub needs_hooks: bool,
-    /// Whether the node is up while the fault lasts.
-    pub node_is_up: bool,
 }
 
 macro_rules! rows {
-    ($($kind:ident $name:literal [$($setting:literal)*] $hooks:literal $up:literal $text:literal;)+) => {
+    ($($kind:ident $name:literal [$($setting:literal)*] $hooks:literal $text:literal;)+) => {
         /// All rows, in the order in which they are shown.
         pub const ROWS: &[Row] = &[$(Row {
             kind: FaultKind::$kind,
@@ -166,7 +164,6 @@ macro_rules! rows {
             text: $text,
             settings: &[$($setting),*],
             needs_hooks: $hooks,
-            node_is_up: $up,
         }),+];
 
         impl FaultKind {
@@ -180,41 +177,41 @@ macro_rules! rows {
 }
 
 rows! {
-    Kill "kill" [] false false "The node is killed with SIGKILL, and later restarted.";
-    PowerLoss "power_loss" [] true false "The node's links go silent, it is killed, and its unsynced writes are lost. It is later restarted.";
-    Pause "pause" [] false true "The node is frozen with SIGSTOP, and later resumed with SIGCONT.";
-    Starve "starve" ["share" "period_ms" "ramp_ms"] false true "The node is repeatedly frozen and resumed, so that it gets only a share of its CPU time.";
-    Stop "stop" [] false false "The node is shut down gracefully, and later restarted.";
-    Roll "roll" [] false false "The nodes are restarted one at a time, each when the previous one is ready.";
-    Wipe "wipe" [] false false "The node is killed, its data is deleted, and it is restarted with a new node id.";
-    Copy "copy" [] false false "A copy of the node's data directory is started beside it, and again after the node is killed. It must exit both times. The node is later restarted.";
-    BitFlip "bit_flip" ["count" "file"] false false "The node is killed, bits in one of its files are flipped, and it is restarted.";
-    TornTail "torn_tail" ["count" "file"] false false "The node is killed, one of its files is truncated, and it is restarted. The log loses only unsynced data, which needs a dev or chaos build.";
-    Isolate "isolate" [] false true "The node is partitioned from all other nodes and from clients.";
-    OneWayIn "one_way_in" [] false true "The node can send, but receives nothing.";
-    OneWayOut "one_way_out" [] false true "The node can receive, but nothing that it sends arrives.";
-    Halves "halves" [] false true "The targets are partitioned from the other nodes. Clients reach both sides.";
-    Bridge "bridge" [] false true "Two groups of nodes are partitioned from each other, but one node reaches both.";
-    Ring "ring" [] false true "The nodes form a ring, in which each reaches only its neighbors. Three nodes form a line.";
-    Flap "flap" ["period_ms"] false true "The node is repeatedly isolated and reconnected.";
-    ClientsOnly "clients_only" [] false true "The node is partitioned from clients, but other nodes still reach it.";
-    PeersOnly "peers_only" [] false true "The node is partitioned from the other nodes, but clients still reach it.";
-    Refuse "refuse" [] false true "New connections to the node are refused. Open connections keep working.";
-    Reset "reset" ["period_ms"] false true "All of the node's connections are reset repeatedly.";
-    Slow "slow" ["delay_ms" "jitter_ms" "bytes_per_second"] false true "The node's links get a delay, jitter or a bandwidth limit.";
-    Lossy "lossy" ["loss"] false true "The node's links lose packets, so that its connections wait for retransmissions.";
-    DropLarge "drop_large" [] false true "Packets of over 1,450 bytes vanish between the targets and the other nodes, as with a wrong MTU.";
-    DropLargeIn "drop_large_in" [] false true "Packets of over 1,450 bytes vanish on their way from the other nodes to the targets.";
-    DropLargeOut "drop_large_out" [] false true "Packets of over 1,450 bytes vanish on their way from the targets to the other nodes.";
-    Narrow "narrow" ["bytes_per_second"] false true "All connections between the targets and the other nodes share one link, of 10 Mbit/s by default.";
-    DeadConnections "dead_connections" [] false true "The node's open connections to other nodes go silent, as behind a firewall that lost its state. New connections work.";
-    ClockJump "clock_jump" ["by_ms"] true true "The node's wall clock jumps, and jumps back when the fault ends.";
-    ClockDrift "clock_drift" ["rate"] true true "The node's wall clock and monotonic clock run fast.";
-    DiskFull "disk_full" [] true true "The node's disk has no space left for the log.";
-    DiskWriteError "disk_write_error" [] true true "Writes to the node's log fail. The node must exit.";
-    DiskSyncError "disk_sync_error" [] true true "Fsyncs of the node's log fail. The node must exit.";
-    DiskStall "disk_stall" ["stall_ms"] true true "Each of the node's disk writes and fsyncs is delayed.";
-    CrashAt "crash_at" ["point"] true false "The node crashes when it next reaches the given failpoint, and is later restarted.";
+    Kill "kill" [] false "The node is killed with SIGKILL, and later restarted.";
+    PowerLoss "power_loss" [] true "The node's links go silent, it is killed, and its unsynced writes are lost. It is later restarted.";
+    Pause "pause" [] false "The node is frozen with SIGSTOP, and later resumed with SIGCONT.";
+    Starve "starve" ["share" "period_ms" "ramp_ms"] false "The node is repeatedly frozen and resumed, so that it gets only a share of its CPU time.";
+    Stop "stop" [] false "The node is shut down gracefully, and later restarted.";
+    Roll "roll" [] false "The nodes are restarted one at a time, each when the previous one is ready.";
+    Wipe "wipe" [] false "The node is killed, its data is deleted, and it is restarted with a new node id.";
+    Copy "copy" [] false "A copy of the node's data directory is started beside it, and again after the node is killed. It must exit both times. The node is later restarted.";
+    BitFlip "bit_flip" ["count" "file"] false "The node is killed, bits in one of its files are flipped, and it is restarted.";
+    TornTail "torn_tail" ["count" "file"] false "The node is killed, one of its files is truncated, and it is restarted. The log loses only unsynced data, which needs a dev or chaos build.";
+    Isolate "isolate" [] false "The node is partitioned from all other nodes and from clients.";
+    OneWayIn "one_way_in" [] false "The node can send, but receives nothing.";
+    OneWayOut "one_way_out" [] false "The node can receive, but nothing that it sends arrives.";
+    Halves "halves" [] false "The targets are partitioned from the other nodes. Clients reach both sides.";
+    Bridge "bridge" [] false "Two groups of nodes are partitioned from each other, but one node reaches both.";
+    Ring "ring" [] false "The nodes form a ring, in which each reaches only its neighbors. Three nodes form a line.";
+    Flap "flap" ["period_ms"] false "The node is repeatedly isolated and reconnected.";
+    ClientsOnly "clients_only" [] false "The node is partitioned from clients, but other nodes still reach it.";
+    PeersOnly "peers_only" [] false "The node is partitioned from the other nodes, but clients still reach it.";
+    Refuse "refuse" [] false "New connections to the node are refused. Open connections keep working.";
+    Reset "reset" ["period_ms"] false "All of the node's connections are reset repeatedly.";
+    Slow "slow" ["delay_ms" "jitter_ms" "bytes_per_second"] false "The node's links get a delay, jitter or a bandwidth limit.";
+    Lossy "lossy" ["loss"] false "The node's links lose packets, so that its connections wait for retransmissions.";
+    DropLarge "drop_large" [] false "Packets of over 1,450 bytes vanish between the targets and the other nodes, as with a wrong MTU.";
+    DropLargeIn "drop_large_in" [] false "Packets of over 1,450 bytes vanish on their way from the other nodes to the targets.";
+    DropLargeOut "drop_large_out" [] false "Packets of over 1,450 bytes vanish on their way from the targets to the other nodes.";
+    Narrow "narrow" ["bytes_per_second"] false "All connections between the targets and the other nodes share one link, of 10 Mbit/s by default.";
+    DeadConnections "dead_connections" [] false "The node's open connections to other nodes go silent, as behind a firewall that lost its state. New connections work.";
+    ClockJump "clock_jump" ["by_ms"] true "The node's wall clock jumps, and jumps back when the fault ends.";
+    ClockDrift "clock_drift" ["rate"] true "The node's wall clock and monotonic clock run fast.";
+    DiskFull "disk_full" [] true "The node's disk has no space left for the log.";
+    DiskWriteError "disk_write_error" [] true "Writes to the node's log fail. The node must exit.";
+    DiskSyncError "disk_sync_error" [] true "Fsyncs of the node's log fail. The node must exit.";
+    DiskStall "disk_stall" ["stall_ms"] true "Each of the node's disk writes and fsyncs is delayed.";
+    CrashAt "crash_at" ["point"] true "The node crashes when it next reaches the given failpoint, and is later restarted.";
 }
 
 impl FaultKind {

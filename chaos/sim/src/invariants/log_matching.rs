@@ -69,11 +69,6 @@ impl LogMatching {
         }
         Ok(())
     }
-
-    /// Different entries seen so far.
-    pub fn entries(&self) -> usize {
-        self.entries.len()
-    }
 }
 
 #[cfg(test)]
