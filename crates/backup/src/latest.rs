@@ -62,6 +62,20 @@ impl Latest {
         manifest::write_json(location, &path(cluster_id, only_account), &new).await
     }
 
+    /// The ids of the clusters whose last backup `is_wanted` accepts.
+    pub(crate) async fn clusters(
+        location: &Location,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<BTreeSet<String>, BackupError> {
+        let mut clusters = BTreeSet::new();
+        for name in location.json_names(LATEST).await? {
+            if is_wanted(&Self::read(location, &name, None).await?.backup) {
+                clusters.extend(name.split('.').next().map(str::to_owned));
+            }
+        }
+        Ok(clusters)
+    }
+
     /// The backups that all such files of a location name. Fails if one is damaged.
     pub(crate) async fn backups(location: &Location) -> Result<BTreeSet<String>, BackupError> {
         let mut backups = BTreeSet::new();

@@ -41,7 +41,7 @@ pub struct PointOptions<'a> {
     /// Only one that holds this account.
     pub account: Option<&'a str>,
     /// Only one of the cluster whose id begins with this. By default, one of the cluster that is restored
-    /// into if the location has any, and otherwise of any cluster.
+    /// into if the location has any, and otherwise of the location's only cluster.
     pub cluster: Option<&'a str>,
     /// The newest that had ended by this time, in milliseconds since the Unix epoch.
     pub at_ms: Option<u64>,
@@ -79,7 +79,8 @@ impl Point {
     ///
     /// # Errors
     /// [`BackupError::NotFound`] if there is none, [`BackupError::Damaged`] if a file is missing or altered,
-    /// [`BackupError::Conflict`] if the point that was written last is in the future.
+    /// [`BackupError::Conflict`] if the cluster is not clear, the dates contradict the order of writing, or the
+    /// point holds only one of several accounts that are wanted.
     pub async fn find(
         admin: &AdminClient,
         location: &Location,
@@ -87,24 +88,6 @@ impl Point {
         observer: Observer<'_>,
     ) -> Result<Self, BackupError> {
         Self::find_for(&Cluster::read(admin).await?, location, options, observer).await
-    }
-
-    /// The full backup with this name, without its increments, whichever cluster wrote it.
-    ///
-    /// # Errors
-    /// As [`crate::find`], or if the cluster does not answer.
-    pub async fn named(
-        admin: &AdminClient,
-        location: &Location,
-        name: &str,
-        account: Option<&str>,
-        observer: Observer<'_>,
-    ) -> Result<Self, BackupError> {
-        let backup = crate::find(location, Some(name), account, observer).await?;
-        let own = Cluster::read(admin).await?.id;
-        let clusters = Inventory::read(location).await?.clusters(account);
-        source::warn_of_choice(&clusters, &backup.manifest.header.cluster_id, &own, observer);
-        Ok(Self::of_backup(location, backup))
     }
 
     pub(crate) async fn find_for(
@@ -116,20 +99,18 @@ impl Point {
         let inventory = Inventory::read(location).await?;
         let only = match options.cluster {
             Some(prefix) => Some(source::find_cluster(location, prefix).await?),
-            None => source::has_points(location, &inventory, &cluster.id, options.account)
-                .await?
-                .then(|| cluster.id.clone()),
+            None => {
+                source::default_cluster(location, &inventory, &cluster.id, options.account).await?
+            }
         };
         let mut clusters = inventory.clusters(options.account);
-        drop(inventory);
         let narrowed = only.as_ref().map(|id| location.of_cluster(id));
         let found =
             Self::find_in(cluster, narrowed.as_ref().unwrap_or(location), options, observer);
         match (found.await, only) {
+            (Ok(point), _) if options.account.is_some() => Ok(point),
             (Ok(point), _) => {
-                let taken = &point.backup.manifest.header.cluster_id;
-                source::warn_of_choice(&clusters, taken, &cluster.id, observer);
-                Ok(point)
+                check_scope(&point.backup.manifest.header, &inventory).map(|()| point)
             }
             (Err(BackupError::NotFound(problem)), Some(id))
                 if clusters.iter().any(|it| *it != id) =>
@@ -246,6 +227,20 @@ impl Limit {
     }
 }
 
+/// Refuses a backup of one account where all are wanted, if the location has others of its cluster.
+fn check_scope(point: &Header, inventory: &Inventory) -> Result<(), BackupError> {
+    let Some(only) = &point.only_account else { return Ok(()) };
+    let heads = inventory.chains.iter().map(|chain| &chain.head);
+    let heads = heads.filter(|head| head.header.cluster_id == point.cluster_id);
+    let Some(other) = heads.flat_map(|head| head.accounts.keys()).find(|name| *name != only) else {
+        return Ok(());
+    };
+    Err(BackupError::Conflict(format!(
+        "this point holds only the account {only}, and the location has others, such as {other}: \
+         pass --account, or choose a backup of all accounts by --at or by its name"
+    )))
+}
+
 /// Reports chains whose dates contradict the present, or the order in which they were written.
 async fn check_dates(
     location: &Location,
@@ -273,9 +268,9 @@ async fn check_dates(
     if let Some(Chain { base, head, .. }) = latest
         && is_future(newest.head.period.begin_time_ms, head.period.end_time_ms)
     {
-        observer(Event::Note(format!(
-            "warning: the backup {} got a point last, but {} has a later date and is taken; if a \
-             clock was wrong, pass --at {}",
+        return Err(BackupError::Conflict(format!(
+            "the backup {} got a point last, but {} has a later date: pass --at {} for the former, \
+             or --allow-future for the latter",
             base.name,
             newest.base.name,
             time_text(head.period.end_time_ms)

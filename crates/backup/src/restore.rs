@@ -7,13 +7,13 @@
 //! A restore keeps no state of its own. Run again, it compares the backup with what the cluster holds
 //! and sends the rest.
 //!
-//! Not here: which account goes where (`plan`), who was erased (`subjects`), the anchors of one file (`send`),
+//! Not here: which account goes where (`plan`), what was revoked or erased (`subjects`), the anchors of one file (`send`),
 //! the search for maps that the cluster has lost (`repair`).
 
 pub(crate) mod plan;
 mod repair;
 pub(crate) mod send;
-mod subjects;
+pub(crate) mod subjects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -55,6 +55,8 @@ pub struct RestoreOptions {
     pub endpoints_region: Option<String>,
     /// Also restore the anchors of subjects that were erased.
     pub include_erased: bool,
+    /// Go on if a later backup is damaged, although it may record revocations and erasures.
+    pub allow_missing_revocations: bool,
     /// Restore the anchors whose expiry has passed, without an expiry.
     pub clear_expire_time: bool,
     /// Count what would be done, and write nothing.
@@ -182,15 +184,15 @@ pub async fn restore(
     maps: MissingMaps,
     observer: Observer<'_>,
 ) -> Result<(Restored, Omissions), BackupError> {
-    let cluster = Cluster::read(admin).await?;
-    let backup_time = Timestamp(backup.manifest.header.begin_time_ms);
+    let (cluster, header) = (Cluster::read(admin).await?, &backup.manifest.header);
+    let backup_time = Timestamp(header.begin_time_ms);
     let accounts = read_accounts(location, backup).await?;
     for name in plan::left_absent(&accounts, &cluster, options) {
         let note = format!("the cluster lacks the account {name}: --account {name} restores it");
         observer(Event::Note(note));
     }
     let mut planned = plan::accounts(accounts, backup_time, &cluster, options)?;
-    subjects::gather(location, &backup.manifest.header, &cluster, &mut planned, observer).await?;
+    subjects::gather(location, header, &cluster, &mut planned, options, observer).await?;
     let mut sender = Sender {
         admin,
         location,

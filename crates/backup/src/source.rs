@@ -4,6 +4,7 @@
 //! mistake. The files do not show which of the two happened, so writers only warn.
 //!
 //! Invariant: a cluster that has points in a location is restored from no other's, unless the user says so.
+//! Nor does a restore choose among several other clusters.
 
 use std::collections::BTreeSet;
 
@@ -28,24 +29,30 @@ pub async fn find_cluster(location: &Location, prefix: &str) -> Result<String, B
     )))
 }
 
-/// Whether a cluster has points in a location, even if they are damaged.
-pub(crate) async fn has_points(
+/// The cluster whose points a restore takes if the user names none: its own if that has any, even damaged
+/// ones. `None` if only one other cluster has points of this account or, without one, of any.
+pub(crate) async fn default_cluster(
     location: &Location,
     inventory: &Inventory,
-    cluster_id: &str,
+    own: &str,
     account: Option<&str>,
-) -> Result<bool, BackupError> {
-    if inventory.clusters(None).contains(cluster_id) {
-        return Ok(true);
-    }
+) -> Result<Option<String>, BackupError> {
     // An unreadable manifest does not tell its cluster.
-    for scope in BTreeSet::from([None, account]) {
-        let latest = Latest::read(location, cluster_id, scope).await?.backup;
-        if inventory.broken.iter().any(|broken| broken.name == latest) {
-            return Ok(true);
-        }
+    let is_broken = |name: &str| inventory.broken.iter().any(|broken| broken.name == name);
+    let mut clusters = Latest::clusters(location, is_broken).await?;
+    if clusters.contains(own) || inventory.clusters(None).contains(own) {
+        return Ok(Some(own.to_owned()));
     }
-    Ok(false)
+    clusters.extend(inventory.clusters(account));
+    if clusters.len() <= 1 {
+        return Ok(None);
+    }
+    Err(BackupError::Conflict(format!(
+        "several clusters have points in {}, and this one has none: pass --cluster with one of {}; \
+         `anchorhold backup status` shows the points of each",
+        location.name(),
+        listed(&clusters)
+    )))
 }
 
 /// Warns if another cluster wrote the location's newest point.
@@ -59,23 +66,6 @@ pub(crate) async fn warn_of_other_writer(location: &Location, own: &str, observe
             "warning: another cluster, {other}, wrote the newest point in {}; unless this cluster, \
              {own}, replaces it, give each a location of its own",
             location.name()
-        )));
-    }
-}
-
-/// Says whose point a restore takes, if several `clusters` have one.
-pub(crate) fn warn_of_choice(
-    clusters: &BTreeSet<String>,
-    taken: &str,
-    own: &str,
-    observer: Observer<'_>,
-) {
-    if 1 < clusters.len() {
-        let whose = if taken == own { "this cluster" } else { "another cluster" };
-        observer(Event::Note(format!(
-            "warning: several clusters have points here ({}); taking that of {whose}, {taken}. \
-             --cluster ID chooses, and `anchorhold backup status` shows the points of each",
-            listed(clusters)
         )));
     }
 }

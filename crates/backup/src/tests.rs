@@ -5,6 +5,7 @@ mod clocks;
 mod completeness;
 mod plan;
 mod prune;
+mod revocations;
 mod sources;
 
 use std::collections::BTreeMap;

@@ -53,8 +53,8 @@ async fn a_backup_from_the_future_is_named_and_neither_restored_nor_a_reason_to_
 
     // Its date has come, and no backup was taken since.
     assert_eq!(prune_at(&location, 60 * DAY, HOUR).await, [""; 0]);
-    let (_, notes) = newest(&location, 60 * DAY).await.unwrap();
-    assert!(notes.contains("got a point last") && notes.contains("--at 1970-01-11T"), "{notes}");
+    let error = newest(&location, 60 * DAY).await.unwrap_err().to_string();
+    assert!(error.contains("got a point last") && error.contains("--at 1970-01-11T"), "{error}");
 }
 
 #[tokio::test]

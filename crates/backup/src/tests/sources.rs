@@ -24,16 +24,14 @@ fn keep_note(notes: &Mutex<String>, event: Event) {
     }
 }
 
-/// The tag that a restore into a cluster would write, and its warnings.
+/// The tag that a restore into a cluster would write.
 async fn restored(
     location: &Location,
     into: &str,
     options: PointOptions<'_>,
-) -> Result<(String, String), BackupError> {
-    let (cluster, notes) =
-        (Cluster { id: into.to_owned(), ..Cluster::default() }, Mutex::default());
-    let point = Point::find_for(&cluster, location, options, &|it| keep_note(&notes, it)).await?;
-    Ok((tags_of(point).await?, notes.into_inner().unwrap()))
+) -> Result<String, BackupError> {
+    let cluster = Cluster { id: into.to_owned(), ..Cluster::default() };
+    tags_of(Point::find_for(&cluster, location, options, &drop).await?).await
 }
 
 #[tokio::test]
@@ -44,18 +42,48 @@ async fn a_restore_takes_its_own_clusters_point_unless_another_is_named() {
     for (into, cluster, taken) in [
         ("production", None, "production"),
         ("production", Some("stag"), "staging"),
-        ("rebuilt", None, "staging"),
+        ("rebuilt", Some("staging"), "staging"),
         ("rebuilt", Some("production"), "production"),
     ] {
         let options = PointOptions { cluster, ..PointOptions::default() };
-        let (tag, notes) = restored(&location, into, options).await.unwrap();
-        assert_eq!(tag, taken);
-        assert!(notes.contains(&format!("cluster, {taken}. --cluster ID")), "{notes}");
+        assert_eq!(restored(&location, into, options).await.unwrap(), taken);
     }
     for prefix in ["", "other"] {
         let error = source::find_cluster(&location, prefix).await.unwrap_err().to_string();
         assert!(error.ends_with("production, staging"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_new_cluster_does_not_choose_among_several_even_if_one_is_damaged() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    let production = write_both(&location).await;
+    let check = async || {
+        let error = restored(&location, "rebuilt", PointOptions::default()).await.unwrap_err();
+        assert!(error.to_string().contains("--cluster with one of production, staging"), "{error}");
+    };
+    check().await;
+    location.remove(&manifest::path(&production, manifest::MANIFEST)).await.unwrap();
+    check().await;
+}
+
+#[tokio::test]
+async fn a_backup_of_one_account_does_not_pass_for_one_of_all() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    let mut one = Begun::new(&location, 2_000, 1, &[app(1, "one")]).await;
+    one.header.only_account = Some("app".to_owned());
+    one.finish(&location).await;
+    let all = PointOptions::default();
+    assert_eq!(restored(&location, "rebuilt", all).await.unwrap(), "one");
+    Begun::new(&location, 1_000, 2, &[app(1, "all")]).await.finish(&location).await;
+    let error = restored(&location, "rebuilt", all).await.unwrap_err().to_string();
+    assert!(error.contains("such as other: pass --account"), "{error}");
+    let named = PointOptions { account: Some("app"), ..all };
+    assert_eq!(restored(&location, "rebuilt", named).await.unwrap(), "one");
+    let earlier = PointOptions { at_ms: Some(1_500), ..all };
+    assert_eq!(restored(&location, "rebuilt", earlier).await.unwrap(), "all");
 }
 
 #[tokio::test]

@@ -106,7 +106,7 @@ struct RestoreArgs {
     #[arg(long, conflicts_with_all = ["backup", "at"])]
     allow_future: bool,
     /// Take a point of the cluster whose id begins with this [default: this cluster if the location has
-    /// points of it, and otherwise any]
+    /// points of it, and otherwise the location's only one]
     #[arg(long, value_name = "ID", conflicts_with = "backup")]
     cluster: Option<String>,
     /// Only this account
@@ -140,6 +140,10 @@ struct RestoreArgs {
     /// them
     #[arg(long)]
     allow_missing_maps: bool,
+    /// Restore although a later backup is damaged; keys that it records as revoked may work again, and
+    /// erased anchors may come back
+    #[arg(long)]
+    allow_missing_revocations: bool,
     /// Create accounts in this region [default: the one that they were in]
     #[arg(long, value_name = "NAME")]
     region: Option<String>,
@@ -223,7 +227,7 @@ impl RestoreArgs {
         report::warn_of_left_out(&backup.manifest);
         let mut ids = self.ids(&point).await.map_err(with_exit_code)?;
         if let (Some(only), None) = (&backup.manifest.header.only_account, account) {
-            output::tell(&format!("warning: this backup holds only the account {only}"));
+            output::tell(&format!("this backup holds only the account {only}"));
         }
         if !self.range.is_empty() {
             let found = anchorhold_backup::ids_in_ranges(location, backup, &self.range).await;
@@ -241,6 +245,7 @@ impl RestoreArgs {
             region: self.region,
             endpoints_region: endpoints_region(context, &admin).await?,
             include_erased: self.include_erased,
+            allow_missing_revocations: self.allow_missing_revocations,
             clear_expire_time: self.clear_expire_time,
             dry_run: self.dry_run,
         };
@@ -269,7 +274,8 @@ impl RestoreArgs {
     ) -> Result<Point, BackupError> {
         let account = self.account.as_deref();
         if let Some(name) = &self.backup {
-            return Point::named(admin, location, name, account, show).await;
+            let backup = anchorhold_backup::find(location, Some(name), account, show).await?;
+            return Ok(Point::of_backup(location, backup));
         }
         // The point of one account's interrupted restore must not be applied to all the others.
         let repairs_all =

@@ -2,6 +2,7 @@
 
 mod azure;
 mod buckets;
+mod defaults;
 mod follow;
 mod outage;
 

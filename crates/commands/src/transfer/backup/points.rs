@@ -22,7 +22,7 @@ pub(super) struct StatusArgs {
     /// The age that --check allows
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration::seconds, requires = "check")]
     max_age: Duration,
-    /// Only the points of the cluster whose id begins with this
+    /// Only the points of the cluster whose id begins with this; --check needs it if there are several
     #[arg(long, value_name = "ID")]
     cluster: Option<String>,
 }
@@ -58,11 +58,12 @@ impl StatusArgs {
             by_cluster.push((id.clone(), own.map_err(with_exit_code)?));
         }
         print_status(format, &status, &by_cluster)?;
-        if 1 < clusters.len() {
-            output::tell(
-                "warning: several clusters have points here, and --check accepts those of any; \
-                 --cluster ID checks one",
-            );
+        if self.check && 1 < clusters.len() {
+            let problem = format!("several clusters have points in {}", location.name());
+            let ids = Vec::from_iter(clusters.iter().map(String::as_str)).join(", ");
+            let ids = anchorhold_client::escape_controls(&ids);
+            let next = format!("pass --cluster with one of {ids}");
+            return Err(Failure::new(Exit::Usage, problem, next).into());
         }
         for point in future.iter().skip(usize::from(self.check)) {
             output::tell(&format!("warning: {point}"));
