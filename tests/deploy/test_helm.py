@@ -199,6 +199,11 @@ class Values(unittest.TestCase):
         with self.assertRaisesRegex(AssertionError, "invalid value 'x'"):
             run(BINARY, *words, "--interval=x", "--help")
 
+    def test_the_backup_leaves_out_pinned_accounts_on_request(self) -> None:
+        words = container(render(f"{BACKUP},backup.withoutPinned=true"), "Deployment")["args"]
+        self.assertEqual(words[-1], "--without-pinned")
+        run(BINARY, *words, "--help")
+
     def test_the_binary_takes_each_period_that_the_chart_takes(self):
         for keep in ("6months", "1year", "2w", "90min", "1d 12h", "1.5days"):
             words = container(render(f"{BACKUP},backup.keep={keep}"), "Deployment")["args"]

@@ -63,6 +63,9 @@ pub(crate) struct Head {
     pub(crate) accounts_file: AccountsFile,
     /// Accounts that the cluster had then, and that were not read.
     pub(crate) behind: BTreeSet<String>,
+    /// Those of them that need no point here. Increments do not record this; the last writer sets it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) exempt: BTreeSet<String>,
     /// Every account that has a point in the chain, by name.
     pub(crate) accounts: BTreeMap<String, Points>,
 }
@@ -252,6 +255,7 @@ impl Head {
             deleted_in: None,
         };
         let numbers = manifest.accounts.iter().map(|it| (it.name.clone(), it.number));
+        let exempt = manifest.left_out.iter().filter(|it| it.is_exempt());
         let (base, bytes) = (manifest::checksum(manifest), manifest.accounts_bytes);
         Self {
             header: manifest.header.clone(),
@@ -260,6 +264,7 @@ impl Head {
             last: base,
             period,
             behind: manifest.left_out.iter().map(|it| it.account.clone()).collect(),
+            exempt: exempt.map(|it| it.account.clone()).collect(),
             accounts: numbers.clone().map(|(name, number)| (name, points(number))).collect(),
             accounts_file: AccountsFile {
                 bytes,

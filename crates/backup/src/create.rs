@@ -25,8 +25,8 @@ use crate::cluster::{Cluster, ClusterAccount, STALE_CATALOG, pinned_elsewhere, r
 use crate::latest::Latest;
 use crate::listing::{self, Status};
 use crate::manifest::{
-    self, ACCOUNTS, Account, Header, LeftOut, MANIFEST, Manifest, PROGRESS, Sha256, Shard,
-    UNFINISHED,
+    self, ACCOUNTS, Account, DELETED_MEANWHILE, Header, LeftOut, MANIFEST, Manifest, PROGRESS,
+    Sha256, Shard, UNFINISHED, WITHOUT_PINNED,
 };
 use crate::{Backup, BackupError, Event, Location, Observer, source};
 
@@ -49,6 +49,8 @@ pub struct CreateOptions {
     pub account: Option<String>,
     /// The region that all of the client's endpoints are in. Accounts pinned to another are left out.
     pub endpoints_region: Option<String>,
+    /// In a backup of all accounts, those that are pinned to another region are exempt.
+    pub without_pinned: bool,
     /// Go on with the newest backup of the same cluster and accounts, if it is unfinished.
     pub resume: bool,
 }
@@ -65,6 +67,7 @@ pub struct Created {
 }
 
 /// Takes a backup while the cluster serves. After an error it stays unfinished, and can be resumed.
+/// A finished one is a success only if [`LeftOut::is_exempt`] holds for each account that it lacks.
 ///
 /// # Errors
 /// If the cluster or the location fails, or the account cannot be backed up through these endpoints.
@@ -118,7 +121,7 @@ pub(crate) async fn create_as(
         let Some(at) = accounts.iter().position(|one| one.account.number == number) else {
             continue;
         };
-        let (account, reason) = (accounts.remove(at).account.name.clone(), "was deleted meanwhile");
+        let (account, reason) = (accounts.remove(at).account.name.clone(), DELETED_MEANWHILE);
         if options.account.is_some() {
             return Err(BackupError::NotFound(format!("the account {account} {reason}")));
         }
@@ -158,10 +161,10 @@ pub(crate) async fn follow_up(
 }
 
 /// The accounts to copy, and those that cannot be.
-pub(crate) fn choose_accounts<'a>(
+pub(crate) fn partition_accounts<'a>(
     cluster: &'a Cluster,
     options: &CreateOptions,
-) -> Result<(Vec<&'a ClusterAccount>, Vec<LeftOut>), BackupError> {
+) -> (Vec<&'a ClusterAccount>, Vec<LeftOut>) {
     let (mut chosen, mut left_out) = (Vec::new(), Vec::new());
     for one in &cluster.accounts {
         let admin_v1::BackupAccount { name, region, .. } = &one.account;
@@ -169,9 +172,14 @@ pub(crate) fn choose_accounts<'a>(
             continue;
         }
         let reason = match pinned_elsewhere(region.as_ref(), options.endpoints_region.as_deref()) {
-            Some(region) => {
+            Some(region) if options.account.is_some() => {
                 format!("is pinned to {region}: back it up there, with endpoints in {region} only")
             }
+            Some(_) if options.without_pinned => WITHOUT_PINNED.to_owned(),
+            Some(region) => format!(
+                "is pinned to {region}: back it up there, with endpoints in {region} only, and add \
+                 --without-pinned to the job that leaves it out"
+            ),
             None if one.restoring.is_some() => "is being restored".to_owned(),
             None => {
                 chosen.push(one);
@@ -180,6 +188,15 @@ pub(crate) fn choose_accounts<'a>(
         };
         left_out.push(LeftOut { account: name.clone(), reason });
     }
+    (chosen, left_out)
+}
+
+/// As [`partition_accounts`], but fails if there is nothing to copy.
+pub(crate) fn choose_accounts<'a>(
+    cluster: &'a Cluster,
+    options: &CreateOptions,
+) -> Result<(Vec<&'a ClusterAccount>, Vec<LeftOut>), BackupError> {
+    let (chosen, left_out) = partition_accounts(cluster, options);
     match (chosen.is_empty(), left_out.first(), &options.account) {
         (true, Some(LeftOut { account, reason }), _) => Err(BackupError::Conflict(format!(
             "nothing can be backed up: the account {account} {reason}"

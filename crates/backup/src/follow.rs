@@ -40,6 +40,8 @@ pub struct FollowOptions {
     pub account: Option<String>,
     /// The region that all of the client's endpoints are in. Accounts pinned to another are left out.
     pub endpoints_region: Option<String>,
+    /// See [`CreateOptions::without_pinned`]. Any other account that is left out fails each round.
+    pub without_pinned: bool,
     /// From the beginning of one increment to that of the next. Above zero.
     pub interval: Duration,
     /// The same for full backups.
@@ -109,7 +111,8 @@ pub async fn follow(
     observer: &(dyn Fn(FollowEvent) + Sync),
 ) -> Result<Infallible, BackupError> {
     let (account, endpoints_region) = (options.account.clone(), options.endpoints_region.clone());
-    let scope = CreateOptions { account, endpoints_region, resume: true };
+    let without_pinned = options.without_pinned;
+    let scope = CreateOptions { account, endpoints_region, without_pinned, resume: true };
     let (has_new_base, needs_base) = (AtomicBool::new(false), Notify::new());
     let follower = Follower { admin, location, options, scope, observer, has_new_base, needs_base };
     let request = admin_v1::ListChangedShardsRequest { allow_stale: true, ..Default::default() };

@@ -41,6 +41,8 @@ pub struct AccountStatus {
     pub newest: Period,
     /// Whether a later backup or increment found that the cluster no longer has it.
     pub is_deleted: bool,
+    /// Whether the newest backup of all accounts leaves it out on purpose, and it has none of its own here.
+    pub is_exempt: bool,
 }
 
 /// What a location can restore.
@@ -49,6 +51,8 @@ pub struct AccountStatus {
 pub struct Restorable {
     /// By name. Points in the future do not count.
     pub accounts: Vec<AccountStatus>,
+    /// The accounts that the newest backup of all lacks, unless they are exempt or have one of their own here.
+    pub missing: Vec<String>,
     /// The ids of the clusters that wrote the points.
     pub clusters: BTreeSet<String>,
     /// The backups that have points in the future.
@@ -71,7 +75,11 @@ impl Restorable {
         if self.accounts.is_empty() {
             return Some("there is no finished backup".to_owned());
         }
-        let stale = self.accounts.iter().filter(|it| !it.is_deleted && age_max < self.age(it));
+        if !self.missing.is_empty() {
+            return Some(format!("the newest backup lacks {}", self.missing.join(", ")));
+        }
+        let needed = self.accounts.iter().filter(|it| !it.is_deleted && !it.is_exempt);
+        let stale = needed.filter(|account| age_max < self.age(account));
         let stale = stale.map(|account| account.name.as_str()).collect::<Vec<_>>().join(", ");
         let age_max = humantime::format_duration(age_max);
         (!stale.is_empty()).then(|| format!("the newest point is older than {age_max} for {stale}"))
@@ -196,19 +204,32 @@ pub async fn status(location: &Location, now_ms: u64) -> Result<Restorable, Back
             *newest = last.max(*newest);
         }
     }
+    let heads = inventory.chains.iter().map(|chain| &chain.head);
+    let of_all = heads.clone().filter(|it| is_past(&it.period) && it.header.only_account.is_none());
+    let last = of_all.max_by_key(|head| head.period);
+    let has_own =
+        |name: &String| heads.clone().any(|it| it.header.only_account.as_ref() == Some(name));
+    let mut missing = Vec::new();
+    if let Some(head) = last {
+        // One that a round has failed to read is judged by the age of its point.
+        let is_held =
+            |it: &String| head.accounts_file.numbers.contains_key(it) && periods.contains_key(it);
+        let unread = head.behind.difference(&head.exempt);
+        missing.extend(unread.filter(|name| !is_held(name) && !has_own(name)).cloned());
+    }
     let describe = |(name, (oldest, newest)): (&String, (Period, Period))| {
-        let heads = inventory.chains.iter().map(|chain| &chain.head);
-        let heads = heads.filter(|head| is_past(&head.period) && newest <= head.period);
+        let is_exempt = last.is_some_and(|head| head.exempt.contains(name)) && !has_own(name);
+        let heads = heads.clone().filter(|head| is_past(&head.period) && newest <= head.period);
         let heads = heads.filter(|it| it.header.only_account.as_ref().is_none_or(|it| it == name));
         let is_deleted = heads.max_by_key(|head| head.period).is_some_and(|head| {
             !head.accounts_file.numbers.contains_key(name) && !head.behind.contains(name)
         });
-        AccountStatus { name: name.clone(), oldest, newest, is_deleted }
+        AccountStatus { name: name.clone(), oldest, newest, is_deleted, is_exempt }
     };
     let accounts = periods.into_iter().map(describe).collect();
     let future = inventory.chains.iter().filter_map(|chain| FuturePoint::of(chain, now_ms));
     let clusters = inventory.clusters(None);
-    Ok(Restorable { accounts, clusters, future: future.collect(), now_ms })
+    Ok(Restorable { accounts, missing, clusters, future: future.collect(), now_ms })
 }
 
 /// Reads every file of a backup and of its increments. Without a name that is the newest backup, and also

@@ -44,6 +44,11 @@ pub(crate) const ACCOUNTS: &str = "accounts.pb";
 pub(crate) const UNFINISHED: &str = "unfinished.json";
 pub(crate) const PROGRESS: &str = "progress";
 
+/// The reasons of an exempt [`LeftOut`], which must never change. A member of its own would give a manifest
+/// another checksum than earlier releases compute.
+pub(crate) const WITHOUT_PINNED: &str = "is pinned to another region (--without-pinned)";
+pub(crate) const DELETED_MEANWHILE: &str = "was deleted meanwhile";
+
 /// What is known of a backup from its beginning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
@@ -153,6 +158,13 @@ impl Account {
     /// Its files of anchors, in key order.
     pub fn files(&self) -> impl Iterator<Item = &AnchorFile> {
         self.shards.iter().flat_map(|shard| &shard.files)
+    }
+}
+
+impl LeftOut {
+    /// Whether the backup is a success without it.
+    pub fn is_exempt(&self) -> bool {
+        [WITHOUT_PINNED, DELETED_MEANWHILE].contains(&self.reason.as_str())
     }
 }
 

@@ -92,6 +92,8 @@ backup:
   location: ""
   # Every point of this period can be restored: 12h, 7d or 6months. Not `m`, which would be minutes.
   keep: 7d
+  # Set it once the accounts of other, pinned regions have a job of their own. Until then they count as not backed up.
+  withoutPinned: false
   # The secret with the bucket's credentials and ANCHORHOLD_ADMIN_KEY. Empty: NAME-backup.
   # Give that key the role `backup`, in a section [admin_keys.backup] of `config`.
   secret: ""

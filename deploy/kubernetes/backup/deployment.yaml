@@ -26,6 +26,7 @@ spec:
           image: anchorhold
           args: [backup, follow, $(BACKUP_LOCATION), --keep=7d, "--metrics-address=0.0.0.0:6483"]
           # BACKUP_LOCATION, ANCHORHOLD_ADMIN_KEY with the role backup, and the bucket's credentials.
+          # ANCHORHOLD_WITHOUT_PINNED=true says that the accounts of other, pinned regions have a job of their own.
           envFrom:
             - secretRef: { name: anchorhold-backup }
           env:

@@ -20,12 +20,12 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{FollowEvent, FollowTask};
-use crate::chain::{self, AccountsFile, Chain, Increment, Layer, Period, Positions};
+use crate::chain::{self, AccountsFile, Chain, Head, Increment, Layer, Period, Positions};
 use crate::cluster::{self, Cluster, ClusterAccount, failed};
 use crate::create::shard::{Copier, Purpose};
-use crate::create::{choose_accounts, missing_ranges};
+use crate::create::{missing_ranges, partition_accounts};
 use crate::latest::Latest;
-use crate::manifest::{self, MANIFEST, Sha256, Shard};
+use crate::manifest::{self, LeftOut, MANIFEST, Sha256, Shard};
 use crate::{BackupError, CreateOptions, Event, Location, prune};
 
 /// Shards that are read at once. With the four of a full backup they stay below a node's 16 views.
@@ -51,7 +51,8 @@ struct Task {
 impl Writer {
     pub(crate) async fn open(location: &Location, mut chain: Chain) -> Result<Self, BackupError> {
         let increments = chain.read(location, |_| true).await?;
-        chain.head = chain.head_after(&increments);
+        let exempt = std::mem::take(&mut chain.head.exempt);
+        chain.head = Head { exempt, ..chain.head_after(&increments) };
         manifest::write_json(location, &chain::head_path(&chain.name), &chain.head).await?;
         Ok(Self { positions: chain.positions_after(&increments, KeyRange::FULL), chain })
     }
@@ -59,7 +60,8 @@ impl Writer {
     /// The beginning of the newest point of the account that is furthest behind.
     pub(super) fn covered_until_ms(&self) -> u64 {
         let head = &self.chain.head;
-        let present = head.accounts.values().filter(|points| points.deleted_in.is_none());
+        let needed = head.accounts.iter().filter(|(name, _)| !head.exempt.contains(*name));
+        let present = needed.map(|(_, points)| points).filter(|points| points.deleted_in.is_none());
         present.map(|points| points.newest).fold(head.period, Period::min).begin_time_ms
     }
 
@@ -74,7 +76,7 @@ impl Writer {
     ) -> Result<(), BackupError> {
         let began = Instant::now();
         // Without accounts the round still records that they were deleted.
-        let mut accounts = choose_accounts(cluster, scope).map(|it| it.0).unwrap_or_default();
+        let (mut accounts, left_out) = partition_accounts(cluster, scope);
         accounts.retain(|one| !self.is_outdated(cluster, one));
         let (tasks, mut failures, asked_ms) = self.changed(admin, cluster, &accounts).await?;
         let (directory, maps_written) = (&self.chain.directory(), &AtomicU64::new(0));
@@ -105,20 +107,42 @@ impl Writer {
         if ROUND_TIME_MAX < began.elapsed() {
             return Err(BackupError::Conflict("the round took over an hour".to_owned()));
         }
+        let (exempt, left_out): (Vec<_>, Vec<_>) =
+            left_out.into_iter().partition(LeftOut::is_exempt);
+        // A stale catalog may lack some of them.
+        self.chain.head.exempt.retain(|_| cluster.is_stale);
+        self.chain.head.exempt.extend(exempt.into_iter().map(|it| it.account));
         self.append(location, period, cluster_epoch, records, behind, layers).await?;
 
-        let mut covered_ms = self.covered_until_ms();
-        for (at, error) in failures {
-            let account = &accounts[at].account;
-            if !self.chain.head.accounts.contains_key(&account.name) {
-                covered_ms =
-                    covered_ms.min(cluster::time(account.create_time).unwrap_or_default().0);
-            }
-            observer(FollowEvent::Note(format!("the account {} gets no new point", account.name)));
+        let failures = failures.into_iter().map(|(at, it)| (accounts[at].account.name.clone(), it));
+        let left_out = left_out.into_iter().map(|LeftOut { account, reason }| {
+            let problem = format!("the account {account} {reason}");
+            (account, BackupError::Conflict(problem))
+        });
+        self.report(cluster, failures.chain(left_out).collect(), observer);
+        Ok(())
+    }
+
+    /// Reports the accounts that a round has not read, by name, and the age of the points.
+    fn report(
+        &self,
+        cluster: &Cluster,
+        failures: BTreeMap<String, BackupError>,
+        observer: &(dyn Fn(FollowEvent) + Sync),
+    ) {
+        let lacks_point = |name: &String| {
+            let points = self.chain.head.accounts.get(name);
+            failures.contains_key(name) && points.is_none_or(|points| points.deleted_in.is_some())
+        };
+        let unsaved = cluster.accounts.iter().filter(|one| lacks_point(&one.account.name));
+        let created_ms =
+            unsaved.map(|one| cluster::time(one.account.create_time).unwrap_or_default().0);
+        let covered_ms = created_ms.fold(self.covered_until_ms(), u64::min);
+        for (name, error) in failures {
+            observer(FollowEvent::Note(format!("the account {name} gets no new point")));
             observer(FollowEvent::Failed(FollowTask::Increment, error));
         }
         observer(FollowEvent::CoveredUntil(covered_ms));
-        Ok(())
     }
 
     /// The names of the accounts in scope that count as not deleted. A stale catalog deletes none.

@@ -77,3 +77,31 @@ async fn the_check_reads_the_oldest_map_of_each_size_class() {
         assert_eq!(check(&location).await.is_err(), is_read, "{altered}");
     }
 }
+
+#[tokio::test]
+async fn an_account_that_is_left_out_fails_the_check_unless_it_is_exempt() {
+    let directory = tempfile::tempdir().unwrap();
+    let location = open(&directory);
+    let problem_after = async |time_ms, reason: &str| {
+        let mut begun = Begun::new(&location, time_ms, 1, &[]).await;
+        begun.left_out.push(manifest::LeftOut { account: "other".into(), reason: reason.into() });
+        begun.finish(&location).await;
+        status(&location, time_ms).await.unwrap().problem(std::time::Duration::from_secs(1))
+    };
+    let (pinned, exempt) = ("is pinned to south", manifest::WITHOUT_PINNED);
+    assert_eq!(problem_after(2_000, pinned).await.unwrap(), "the newest backup lacks other");
+    assert_eq!(problem_after(3_000, exempt).await, None);
+    assert_eq!(problem_after(4_000, manifest::DELETED_MEANWHILE).await, None);
+
+    // It has a point from before it was pinned, which does not count as deleted.
+    Begun::new(&location, 1_000, 2, &[]).await.finish(&location).await;
+    assert_eq!(problem_after(5_000, pinned).await.unwrap(), "the newest backup lacks other");
+    assert_eq!(problem_after(6_000, exempt).await, None);
+    assert!(!status(&location, 6_000).await.unwrap().accounts[1].is_deleted);
+
+    // A job of its own in this location is still checked.
+    let mut own = Begun::new(&location, 1_500, 2, &[]).await;
+    own.header.only_account = Some("other".to_owned());
+    own.finish(&location).await;
+    assert!(problem_after(7_000, exempt).await.unwrap().ends_with("1s for other"));
+}

@@ -29,7 +29,7 @@ fn a_pinned_account_is_left_out_unless_the_endpoints_are_in_its_region() {
     let left_out = |endpoints: Option<&str>, account: Option<&str>| {
         let (endpoints_region, account) =
             (endpoints.map(str::to_owned), account.map(str::to_owned));
-        let options = CreateOptions { account, endpoints_region, resume: false };
+        let options = CreateOptions { account, endpoints_region, ..Default::default() };
         let chosen = create::choose_accounts(&cluster, &options).map_err(|it| it.to_string())?;
         Ok::<Vec<_>, String>(chosen.1.into_iter().map(|it| it.account).collect())
     };
@@ -38,6 +38,11 @@ fn a_pinned_account_is_left_out_unless_the_endpoints_are_in_its_region() {
     assert_eq!(left_out(None, None).unwrap(), ["eu-app", "half"]);
     assert!(left_out(Some("us"), Some("eu-app")).unwrap_err().contains("pinned to eu"));
     assert!(left_out(None, Some("other")).unwrap_err().contains("no account other"));
+    for (without_pinned, exempt) in [(false, [false, false]), (true, [true, false])] {
+        let options = CreateOptions { without_pinned, ..Default::default() };
+        let (_, left_out) = create::partition_accounts(&cluster, &options);
+        assert!(left_out.iter().map(manifest::LeftOut::is_exempt).eq(exempt), "{left_out:?}");
+    }
 }
 
 #[test]

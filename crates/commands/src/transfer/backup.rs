@@ -56,6 +56,8 @@ enum Command {
         /// Only this account
         #[arg(long, value_name = "NAME")]
         account: Option<String>,
+        #[command(flatten)]
+        pinned: PinnedArgs,
         /// Finish the last backup if it was interrupted, instead of beginning a new one
         #[arg(long)]
         resume: bool,
@@ -90,6 +92,14 @@ struct LocationArgs {
     /// Ask the instance metadata service for the bucket's credentials if no variable has any
     #[arg(long, env = "ANCHORHOLD_INSTANCE_CREDENTIALS", value_parser = BoolishValueParser::new())]
     instance_credentials: bool,
+}
+
+#[derive(Args, Debug)]
+struct PinnedArgs {
+    /// Succeed without the accounts that are pinned to another region than that of the endpoints, because
+    /// they have a job of their own; `backup status --check` then passes too
+    #[arg(long, env = "ANCHORHOLD_WITHOUT_PINNED", value_parser = BoolishValueParser::new())]
+    without_pinned: bool,
 }
 
 #[derive(Args, Debug)]
@@ -165,13 +175,13 @@ pub(crate) async fn run(args: BackupArgs) -> anyhow::Result<()> {
     // A backup holds every anchor and the hashes of all keys, whoever may read its directory.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     match args.command {
-        Command::Create { location, account, resume } => {
+        Command::Create { location, account, pinned: PinnedArgs { without_pinned }, resume } => {
             let context = Context::resolve(&args.client)?;
             let admin = context.admin()?;
             let location = location.open(true).await?;
             let endpoints_region = endpoints_region(&context, &admin).await?;
-            let (options, display) =
-                (CreateOptions { account, endpoints_region, resume }, Display::default());
+            let options = CreateOptions { account, endpoints_region, without_pinned, resume };
+            let display = Display::default();
             let show = |event| display.show(event);
             let created = anchorhold_backup::create(&admin, &location, &options, &show).await;
             let next = "`backup create --resume` keeps the shards that were finished";
@@ -224,7 +234,7 @@ impl RestoreArgs {
         let point = display.finish(self.point(&admin, &location, at_ms, &show).await, "")?;
         let Point { location, backup, .. } = &point;
         report::tell_point(&point, at_ms);
-        report::warn_of_left_out(&backup.manifest);
+        report::tell_left_out_accounts(&backup.manifest);
         let mut ids = self.ids(&point).await.map_err(with_exit_code)?;
         if let (Some(only), None) = (&backup.manifest.header.only_account, account) {
             output::tell(&format!("this backup holds only the account {only}"));

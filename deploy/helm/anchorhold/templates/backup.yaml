@@ -34,7 +34,7 @@ spec:
       containers:
         - name: follow
           {{- include "anchorhold.container" . | nindent 10 }}
-          args: [backup, follow, $(BACKUP_LOCATION), "--keep={{ .Values.backup.keep }}", "--metrics-address=0.0.0.0:6483"]
+          args: [backup, follow, $(BACKUP_LOCATION), "--keep={{ .Values.backup.keep }}", "--metrics-address=0.0.0.0:6483"{{ if .Values.backup.withoutPinned }}, --without-pinned{{ end }}]
           # ANCHORHOLD_ADMIN_KEY with the role backup, and the bucket's credentials.
           envFrom:
             - secretRef: { name: {{ include "anchorhold.backupSecret" . | quote }} }

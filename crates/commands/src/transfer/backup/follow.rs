@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use clap::Args;
 
 use super::points::{keep, warn_of_minutes};
-use super::{LocationArgs, ask_for_region, report, with_exit_code};
+use super::{LocationArgs, PinnedArgs, ask_for_region, report, with_exit_code};
 use crate::context::output::{self, counted};
 use crate::context::signal::stop_signal;
 use crate::context::{Context, duration};
@@ -29,6 +29,8 @@ pub(super) struct FollowArgs {
     /// Only this account
     #[arg(long, value_name = "NAME")]
     account: Option<String>,
+    #[command(flatten)]
+    pinned: PinnedArgs,
     /// How often the changes are backed up
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration::run_time)]
     interval: Duration,
@@ -73,11 +75,14 @@ impl FollowArgs {
         if let Some(address) = self.metrics_address {
             serve(address, Arc::clone(&metrics)).await?;
         }
-        let Self { account, interval, full_every, keep, .. } = self;
+        let Self {
+            account, pinned: PinnedArgs { without_pinned }, interval, full_every, keep, ..
+        } = self;
         keep.into_iter().for_each(warn_of_minutes);
         // Also while no region is pinned: one may be later.
         let endpoints_region = ask_for_region(context).await?;
-        let options = FollowOptions { account, endpoints_region, interval, full_every, keep };
+        let options =
+            FollowOptions { account, endpoints_region, without_pinned, interval, full_every, keep };
         let observer = |event| observe(&metrics, event);
         let Err(error) = anchorhold_backup::follow(&admin, &location, &options, &observer).await;
         Err(with_exit_code(error))
@@ -91,7 +96,7 @@ fn observe(metrics: &Metrics, event: FollowEvent) {
             metrics.covered_until_ms.store(time.min(now_ms()), Ordering::Relaxed);
         }
         FollowEvent::Created(created) => {
-            report::warn_of_left_out(&created.backup.manifest);
+            report::tell_left_out_accounts(&created.backup.manifest);
             output::tell(&format!("finished the full backup {}", created.backup.name));
         }
         FollowEvent::Pruned(pruned) => output::tell(&format!(

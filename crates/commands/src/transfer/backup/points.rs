@@ -15,8 +15,8 @@ use crate::context::output::{self, Format, thousands};
 pub(super) struct StatusArgs {
     #[command(flatten)]
     location: LocationArgs,
-    /// Exit with code 3 if there is no point, one is in the future, or an account's newest is older than
-    /// --max-age; with code 7 if a file of the newest point is missing, or its oldest maps cannot be read
+    /// Exit with code 3 if an account is missing, a point is in the future, or an account's newest is older
+    /// than --max-age; with code 7 if a file of the newest point is missing, or its oldest maps cannot be read
     #[arg(long)]
     check: bool,
     /// The age that --check allows
@@ -69,6 +69,9 @@ impl StatusArgs {
             output::tell(&format!("warning: {point}"));
         }
         if !self.check {
+            for name in &status.missing {
+                output::tell(&format!("warning: the newest backup lacks the account {name}"));
+            }
             return Ok(());
         }
         let Some(problem) = status.problem(self.max_age) else {
@@ -79,7 +82,8 @@ impl StatusArgs {
         let problem =
             format!("{}: {}", location.name(), anchorhold_client::escape_controls(&problem));
         let next = if future.is_empty() {
-            "check that `anchorhold backup follow` runs, and read its log"
+            "check that `anchorhold backup follow` runs, and read its log; if pinned accounts have a job of \
+             their own, add --without-pinned to the job of this location"
         } else {
             "check the clocks of the nodes and of this machine; if the date is wrong, take a new \
              backup and remove that one"
@@ -100,6 +104,7 @@ fn print_status(
             "newest_time": time_text(account.newest.end_time_ms),
             "newest_begin_time": time_text(account.newest.begin_time_ms),
             "deleted": account.is_deleted,
+            "exempt": account.is_exempt,
         })
     };
     let row = |account: &AccountStatus| {
@@ -113,6 +118,7 @@ fn print_status(
         by_cluster.iter().map(|(id, own)| json!({"cluster_id": id, "accounts": accounts(own)}));
     let value = json!({
         "accounts": accounts(status),
+        "missing_accounts": status.missing,
         "clusters": clusters.collect::<Vec<_>>(),
         "future_backups": status.future.iter().map(|point| &point.backup).collect::<Vec<_>>(),
     });

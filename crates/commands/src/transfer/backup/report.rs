@@ -117,6 +117,7 @@ pub(super) fn tell_point(Point { backup, period, accounts, .. }: &Point, at_ms: 
     }
 }
 
+/// Prints the new backup. Fails if it lacks an account that is not exempt.
 pub(super) fn created(format: Format, created: &Created) -> anyhow::Result<()> {
     #[derive(Serialize)]
     struct Shown<'a> {
@@ -127,19 +128,27 @@ pub(super) fn created(format: Format, created: &Created) -> anyhow::Result<()> {
     }
     let Created { ref backup, shards_resumed, feature_maps_written } = *created;
     let summary = &Summary::finished(&backup.name, &backup.manifest);
-    warn_of_left_out(&backup.manifest);
+    tell_left_out_accounts(&backup.manifest);
     output::print(format, &Shown { summary, shards_resumed, feature_maps_written }, || {
         output::facts(&[
             ("backup", backup.name.clone()),
             ("holds", summary.contents()),
             ("new maps", thousands(feature_maps_written)),
         ])
-    })
+    })?;
+    let lacking = backup.manifest.left_out.iter().filter(|it| !it.is_exempt()).count();
+    if lacking == 0 {
+        return Ok(());
+    }
+    let problem = format!("the backup lacks {}, named above", counted(lacking as u64, "account"));
+    let next = "it holds the other accounts; remove each cause, and back up again";
+    Err(Failure::new(Exit::Conflict, problem, next).into())
 }
 
-pub(super) fn warn_of_left_out(manifest: &Manifest) {
-    for LeftOut { account, reason } in &manifest.left_out {
-        output::tell(&format!("warning: not in this backup: the account {account} {reason}"));
+pub(super) fn tell_left_out_accounts(manifest: &Manifest) {
+    for left_out @ LeftOut { account, reason } in &manifest.left_out {
+        let level = if left_out.is_exempt() { "" } else { "warning: " };
+        output::tell(&format!("{level}not in this backup: the account {account} {reason}"));
     }
 }
 
@@ -176,7 +185,7 @@ pub(super) fn verified(
     increments: usize,
 ) -> anyhow::Result<()> {
     let summary = Summary::finished(name, manifest);
-    warn_of_left_out(manifest);
+    tell_left_out_accounts(manifest);
     let value = json!({"intact": true, "backup": summary, "increments": increments, "damaged": []});
     output::print(format, &value, || {
         let increments = ("increments", thousands(increments as u64));

@@ -1,5 +1,7 @@
 //! A backup command without further flags gives the right result, or fails and names the flag.
 
+use anchorhold_cluster::{Region, Zone, http_get};
+
 use super::*;
 
 /// Runs a line whose words are separated by blanks.
@@ -81,4 +83,81 @@ async fn a_location_of_two_clusters_is_neither_restored_nor_checked_without_a_ch
     assert_eq!(accounts_of(&rebuilt).await, []);
     run(&shell, &format!("backup restore {vault} --cluster {production}"));
     run(&shell, "anchor get alias:production");
+}
+
+/// Starts `backup follow`, and returns it with the address of its metrics.
+async fn follow(shell: &Shell, line: &str, log: &Path) -> (Resumed, std::net::SocketAddr) {
+    let line = format!("backup follow {line} --interval=200ms --metrics-address=127.0.0.1:0");
+    let mut command = shell.command(&Vec::from_iter(line.split(' ')));
+    let process =
+        Resumed(Some(command.stderr(std::fs::File::create(log).unwrap()).spawn().unwrap()));
+    let address = until("the address of the metrics", || async {
+        let log = std::fs::read_to_string(log).unwrap();
+        let url = log.split_once("metrics are at http://").and_then(|it| it.1.split_once('/'));
+        url.map(|it| it.0.parse().unwrap()).ok_or(log)
+    });
+    (process, address.await)
+}
+
+/// Waits until the check exits with this code.
+async fn until_checked(shell: &Shell, vault: &str, code: i32) {
+    until("the check", || async {
+        let output = shell.run(&["backup", "status", vault, "--check", "--max-age=1d"]);
+        if output.status.code() == Some(code) { Ok(()) } else { Err(output) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: starts a cluster of its own"]
+async fn a_backup_without_a_pinned_account_is_no_success_unless_its_job_says_so() {
+    let mut topology = one_node();
+    let zones = vec![Zone { name: "x".to_owned(), nodes: 1 }];
+    topology.regions.push(Region { name: "south".to_owned(), zones });
+    let cluster = TestCluster::start_topology(topology, "").await.unwrap();
+    let account = cluster.account(1).await.unwrap();
+    let [north, south] = [0, 1].map(|node| Shell {
+        endpoints: cluster.endpoints().remove(node),
+        ..Shell::new(&cluster, &account)
+    });
+    assert!(north.run(&["region", "pin", "south"]).status.success());
+    run(&north, "account create secret --region=south");
+    let directory = tempfile::tempdir().unwrap();
+    let [vault, regional, log] =
+        ["vault", "regional", "log"].map(|it| directory.path().join(it).display().to_string());
+    let check = format!("backup status {vault} --check --max-age=1d");
+
+    fails(&north, &format!("backup create {vault}"), CONFLICT, "--without-pinned");
+    fails(&north, &check, UNHEALTHY, "lacks secret");
+    let verified = run(&north, &format!("backup verify {vault}"));
+    assert_eq!(verified["backup"]["accounts"], json!([account.name]));
+    run(&north, &format!("backup create {vault} --without-pinned"));
+    run(&north, &check);
+    run(&south, &format!("backup create {regional} --account=secret"));
+    until_checked(&south, &regional, 0).await;
+
+    // The last writer decides, and the age of the points counts from the account's creation.
+    let created = tokio::time::Instant::now();
+    let (strict, metrics) = follow(&north, &vault, Path::new(&log)).await;
+    until_checked(&north, &vault, UNHEALTHY).await;
+    until("two failed rounds", || async {
+        let age_min = created.elapsed().as_secs_f64();
+        let page = http_get(metrics, "/metrics").await.unwrap().body;
+        let value = |label: &str| -> f64 {
+            let line = page.lines().find(|line| line.contains(label)).unwrap();
+            line.rsplit(' ').next().unwrap().parse().unwrap()
+        };
+        if value("{task=\"increment\"}") < 2.0 {
+            return Err(page);
+        }
+        if value("{location=") < age_min { Err(page) } else { Ok(()) }
+    })
+    .await;
+    assert!(std::fs::read_to_string(&log).unwrap().contains("--without-pinned"));
+    drop(strict);
+
+    // The flag also covers an account that no full backup has seen.
+    run(&north, "account create later --region=south");
+    let _follow = follow(&north, &format!("{vault} --without-pinned"), Path::new(&log)).await;
+    until_checked(&north, &vault, 0).await;
 }
