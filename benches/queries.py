@@ -144,7 +144,7 @@ def resolve_beside_scans(cluster: Demo, api: Api) -> None:
     def scan(user: Api) -> None:
         while not done.wait(0.1):
             with contextlib.suppress(grpc.RpcError):
-                user.nearest(47, 8, expression='properties.priority > "9"')
+                user.nearest(47, 8, expression=r'properties.priority > "\u0039"')
 
     seconds = []
     with ThreadPoolExecutor(SCANNERS) as pool, contextlib.ExitStack() as ending:

@@ -266,7 +266,7 @@ await step("a search has a total, the map fits and counts all of it, and an expr
   await page.getByRole("button", { name: "Remove the filter" }).click();
 });
 
-await step("a condition that was taken as plain text is offered as an expression, and a doubtful expression gets a warning", async () => {
+await step("a condition that was taken as plain text is offered as an expression, and a doubtful expression is refused", async () => {
   for (const text of ['name = "place 2"', "name==place 2", "name=place 2 OR tag:none"]) {
     await search(text);
     await shows(page, "#results h2", `With ${text}`);
@@ -275,7 +275,8 @@ await step("a condition that was taken as plain text is offered as an expression
     assert.match(await page.getByRole("searchbox").inputValue(), /^properties.name = "place 2"/);
   }
   await search('properties.name != "stop*"');
-  await shows(page, "#results .warning", "* is plain text, not a wildcard");
+  await shows(page, "#results [role=alert]", "* is not a wildcard");
+  await search(String.raw`properties.name != "stop\u002a"`);
   await shows(page, "#results .total", "anchors");
   await page.getByRole("button", { name: "Remove the filter" }).click();
 });

@@ -1,16 +1,8 @@
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { parseQuery } from "../src/map/search.js";
 import { suggestExpression } from "../src/map/suggestion.js";
-import { warningsAbout } from "../src/map/warnings.js";
-import { withinExpression } from "../src/map/words.js";
-
-await test("an expression gets the warnings that the commands give", () => {
-  const table = JSON.parse(readFileSync("../tests/queries/warnings.json", "utf8")) as { expression: string; warnings: string[] }[];
-  assert.ok(table.length > 0);
-  assert.deepEqual(table.map(({ expression }) => ({ expression, warnings: warningsAbout(expression) })), table);
-});
+import { withinExpression, wordExpression } from "../src/map/words.js";
 
 await test("a spelling that may be plain text is an expression only in the second place", () => {
   for (const text of ['alias == "a"', 'alias <> "a"', 'properties.a IN ("b")', 'properties.name:"a"', 'createTime > "2027-01-04"']) {
@@ -71,5 +63,7 @@ await test("nothing is suggested if a key or a value would take in more than was
 
 await test("a word within text stays text", () => {
   assert.equal(withinExpression('" OR \\'), String.raw`properties.name:"\" OR \\" OR alias:"\" OR \\"`);
+  assert.equal(withinExpression("*a*b%"), String.raw`properties.name:"\u002aa*b\u0025" OR alias:"\u002aa*b\u0025"`);
+  assert.equal(wordExpression("5*", ["tag"]), String.raw`tags:"5\u002a"`);
   assert.equal(withinExpression("a".repeat(1100)), "");
 });

@@ -119,7 +119,7 @@ export class Results {
 
   render(): void {
     if (!this.found) return;
-    const { title, hits, total, note, warnings = [], suggestion, photo } = this.found;
+    const { title, hits, total, note, suggestion, photo } = this.found;
     const selected = this.anchor;
     const rows = hits.map(({ anchor, distanceM }) => el("li", withAttributes(
       button(anchor.id, this.gone.has(anchor.id) ? "row.gone" : "row", () => this.select(anchor.id),
@@ -130,7 +130,6 @@ export class Results {
     const top = byId("results").querySelector(".hits")?.scrollTop ?? 0;
     update(byId("results"),
       el("header", el("h2", title), close),
-      ...warnings.map((it) => el("p.hint.warning", el("strong.warn", "Warning: "), `${it}.`)),
       photo ? photoResult(photo, this.hit?.localized) : hits.length === 0 && el("p.hint", "No anchor found."),
       suggestion && el("p.hint.suggestion", "That was taken as plain text. As an expression, write ",
         button("suggestion", "link", () => this.source.onSearch(suggestion), el("code", suggestion))),

@@ -12,7 +12,6 @@ import { count, readExtent } from "./counts.js";
 import { localizePhoto, type PhotoQuery, type Preview } from "./photo.js";
 import { suggestExpression } from "./suggestion.js";
 import type { Filter } from "./viewport.js";
-import { warningsAbout } from "./warnings.js";
 import { asSearch, hasWord, withinExpression, wordExpression, type WordField } from "./words.js";
 
 export type Query =
@@ -34,8 +33,6 @@ export interface Found {
   title: string;
   hits: { anchor: Anchor; distanceM?: number | undefined; localized?: LocalizedAnchor }[];
   note?: string | undefined;
-  /** Where the searched expression may mean something else. */
-  warnings?: string[];
   /** The expression that a search without hits was probably meant as. */
   suggestion?: string | undefined;
   /** How many anchors match. */
@@ -152,8 +149,8 @@ async function hitsOf(account: Credential, query: Query, filter: Filter, signal:
       return plain && plain.hits.length > 0 ? plain : hitsOf(account, asExpression(query.expression), filter, signal);
     }
     case "filter": {
-      const [found, { expression }] = [await byFilter(account, query, signal), query.filter];
-      return expression ? { ...found, warnings: warningsAbout(expression) } : withSuggestion(found, query.text);
+      const found = await byFilter(account, query, signal);
+      return query.filter.expression ? found : withSuggestion(found, query.text);
     }
     case "word":
       return withSuggestion(await byWord(account, query.text, signal), query.text);

@@ -15,15 +15,20 @@ export function quoted(text: string): string {
   return `"${text.replace(/["\\]/g, "\\$&")}"`;
 }
 
+/** With escapes for the wildcards at its ends, which a node would refuse. */
+function exactly(word: string): string {
+  return quoted(word).replace(/(?<=^")[*%]|[*%](?="$)/g, (it) => `\\u00${it.charCodeAt(0).toString(16)}`);
+}
+
 /** For up to six fields. Empty if there are none, or if it would be too long. */
 export function wordExpression(word: string, fields: WordField[]): string {
   const tests = fields.map((it) => (it === "tag" ? "tags:" : it === "alias" ? "alias=" : `properties.${quoted(it.property)}=`));
-  return anyOf(tests.flatMap((test) => spellings(word).map((it) => test + quoted(it))));
+  return anyOf(tests.flatMap((test) => spellings(word).map((it) => test + exactly(it))));
 }
 
 /** True if the name or the alias contains the word, in any case. Empty if it would be too long. */
 export function withinExpression(word: string): string {
-  return anyOf([`properties.name:${quoted(word)}`, `alias:${quoted(word)}`]);
+  return anyOf([`properties.name:${exactly(word)}`, `alias:${exactly(word)}`]);
 }
 
 function anyOf(tests: string[]): string {

@@ -22,8 +22,8 @@ use crate::cluster::{Cluster, STALE_CATALOG, failed, patiently};
 use crate::create::{Creator, choose_accounts, create_as};
 use crate::inventory::Inventory;
 use crate::{
-    BackupError, CreateOptions, Created, Event, Keep, Location, PruneOptions, Pruned, manifest,
-    prune, source,
+    BackupError, CreateOptions, Created, Event, Location, PruneOptions, Pruned, manifest, prune,
+    source,
 };
 
 /// The pause after a failed full backup. It doubles up to the second.
@@ -47,7 +47,7 @@ pub struct FollowOptions {
     /// The same for full backups.
     pub full_every: Duration,
     /// Prune with this [`PruneOptions::keep`] after each full backup.
-    pub keep: Option<Keep>,
+    pub keep: Option<Duration>,
 }
 
 /// What [`follow`] tells while it runs.
@@ -265,7 +265,7 @@ impl Follower<'_> {
         }
     }
 
-    async fn prune(&self, keep: Keep) -> Result<Pruned, BackupError> {
+    async fn prune(&self, keep: Duration) -> Result<Pruned, BackupError> {
         // One clock that is ahead must not make every backup look old.
         let now_ms = Cluster::read(self.admin).await?.time.0.min(clock::now_ms());
         let options = PruneOptions { keep, now_ms, dry_run: false };

@@ -42,7 +42,7 @@ pub use inventory::{AccountStatus, Restorable, status, verify_points};
 pub use listing::{Backup, Listed, Status, check_root, find, list};
 pub use location::{Access, Location};
 pub use point::{Point, PointOptions};
-pub use prune::{Keep, PruneOptions, Pruned, prune};
+pub use prune::{PruneOptions, Pruned, prune};
 pub use range::ids_in_ranges;
 pub use restore::{
     AccountReport, Counts, Existing, Fate, MissingMaps, Omissions, RestoreOptions, Restored,

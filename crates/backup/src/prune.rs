@@ -28,23 +28,12 @@ use crate::{BackupError, Event, Location, Observer};
 
 /// Files that are removed or moved at once.
 const REQUESTS_MAX: usize = 16;
-/// With an ambiguous [`Keep`], only younger backups are removed.
-const DAY: Duration = Duration::from_secs(24 * 3_600);
-
-/// How long points are kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keep {
-    /// Every point of this last while stays.
-    pub duration: Duration,
-    /// If it was written with `m`: how long it is for those who mean months by that, as restic does.
-    pub as_months: Option<Duration>,
-}
 
 /// What to prune.
 #[derive(Clone, Copy, Debug)]
 pub struct PruneOptions {
-    /// Which points stay.
-    pub keep: Keep,
+    /// Every point of this last while stays.
+    pub keep: Duration,
     /// The present, in milliseconds since the Unix epoch.
     pub now_ms: u64,
     /// Report what would be done, and change nothing.
@@ -68,7 +57,6 @@ pub struct Pruned {
 /// # Errors
 /// [`BackupError::Damaged`] if a backup that stays cannot be read; no feature map is touched then.
 /// Also if a feature map is missing or damaged, but only after the prune has finished.
-/// [`BackupError::Conflict`] if [`Keep::as_months`] may be meant; nothing is removed then.
 pub async fn prune(
     location: &Location,
     options: &PruneOptions,
@@ -104,7 +92,7 @@ async fn expired(
     observer: Observer<'_>,
 ) -> Result<(Vec<String>, BTreeMap<Sha256, u64>), BackupError> {
     let PruneOptions { keep, now_ms, .. } = *options;
-    let is_older = |head: &Head, age| head.period.end_time_ms < now_ms.saturating_sub(millis(age));
+    let is_old = |head: &Head| head.period.end_time_ms < now_ms.saturating_sub(millis(keep));
     let latest = Latest::backups(location).await?;
     let dated = inventory.chains.iter().rev().filter(|it| manifest::is_dated(&it.base.name));
     let intact = dated.map(|chain| (&chain.base.name, &chain.head, Some(chain)));
@@ -116,18 +104,12 @@ async fn expired(
             observer(Event::Note(format!("warning: {point}; it stays, and replaces no other")));
             continue;
         }
-        let may_go = is_older(head, keep.duration) && !latest.contains(name);
+        let may_go = is_old(head) && !latest.contains(name);
         let successor = kept.iter_mut().find(|(newer, _)| replaces(&newer.head, head));
         let Some((_, is_needed)) = successor.filter(|_| may_go) else {
             kept.extend(chain.map(|chain| (chain, false)));
             continue;
         };
-        if is_older(head, DAY) && keep.as_months.is_some_and(|months| !is_older(head, months)) {
-            return Err(BackupError::Conflict(format!(
-                "m in --keep means minutes, so the backup {name} would be removed, which as many \
-                 months would keep; nothing was removed: write min, months or d"
-            )));
-        }
         *is_needed = true;
         expired.push(name.clone());
     }

@@ -58,6 +58,8 @@ pub(crate) fn check(
     }
     unknown.retain(|alias| !skipped.contains(alias));
     let mut spec = localize_from_wire(request)?;
+    spec.filter.use_current_dialect().map_err(|error| error.within("filter"))?;
+    spec.linked_filter.use_current_dialect().map_err(|error| error.within("linked_filter"))?;
     spec.skipped.append(&mut slots);
     Ok((spec, unknown))
 }

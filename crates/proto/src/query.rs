@@ -4,14 +4,14 @@
 
 mod expression;
 mod parser;
-mod warnings;
 mod decimal;
 mod order;
 mod grouping;
 
 pub use decimal::Decimal;
-pub use expression::{Comparator, Condition, Expression, Field, TextField, TimeField, is_among};
+pub use expression::{
+    Comparator, Condition, Dialect, Expression, Field, TextField, TimeField, is_among,
+};
 pub use grouping::Grouping;
 pub use order::{Order, SortKey};
 pub use parser::ExpressionError;
-pub use warnings::expression_warnings;

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, stream};
 
-use super::{DAY, PruneOptions, REQUESTS_MAX};
-use crate::clock::millis;
+use super::{PruneOptions, REQUESTS_MAX};
 use crate::manifest::{self, MAPS, Sha256};
 use crate::verify::{PROBLEMS_MAX, read_map};
 use crate::{BackupError, Event, Location, Observer, Problem};
 
 /// Daily prunes read every map in so many days. It is a prime, so that rarer prunes reach every map too.
 const CYCLE_DAYS: u64 = 31;
+const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
 /// Fails with [`BackupError::Damaged`] if it finds one of these maps missing or damaged.
 pub(super) async fn check(
@@ -26,7 +26,7 @@ pub(super) async fn check(
     if maps.is_empty() {
         return Ok(());
     }
-    let (listed, day) = (location.files(MAPS).await?, options.now_ms / millis(DAY));
+    let (listed, day) = (location.files(MAPS).await?, options.now_ms / DAY_MS);
     maps.retain(|sha256, bytes| {
         is_due(*sha256, day) || listed.get(&manifest::map_path(*sha256)).copied() != Some(*bytes)
     });

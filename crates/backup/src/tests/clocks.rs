@@ -11,12 +11,12 @@ use super::chains::{Followed, app, state, tags_of};
 use super::prune::DAY;
 use super::*;
 use crate::point::Limit;
-use crate::{Event, Keep, Point, PruneOptions, status};
+use crate::{Event, Point, PruneOptions, status};
 
 const HOUR: u64 = DAY / 24;
 
 async fn prune_at(location: &Location, now_ms: u64, keep_ms: u64) -> Vec<String> {
-    let keep = Keep { duration: Duration::from_millis(keep_ms), as_months: None };
+    let keep = Duration::from_millis(keep_ms);
     let options = PruneOptions { keep, now_ms, dry_run: false };
     crate::prune(location, &options, &drop).await.unwrap().backups_removed
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::chains::{Begun, Followed, app, state};
 use super::*;
-use crate::{Keep, PruneOptions, prune, verify_points};
+use crate::{PruneOptions, prune, verify_points};
 
 pub(super) const DAY: u64 = 86_400_000;
 
@@ -15,7 +15,7 @@ async fn prune_on(
     day: u64,
     dry_run: bool,
 ) -> Result<(Vec<String>, u64, u64), BackupError> {
-    let keep = Keep { duration: Duration::from_millis(2 * DAY), as_months: None };
+    let keep = Duration::from_millis(2 * DAY);
     let options = PruneOptions { keep, now_ms: day * DAY, dry_run };
     let pruned = prune(location, &options, &drop).await?;
     Ok((pruned.backups_removed, pruned.maps_retired, pruned.maps_removed))
@@ -138,17 +138,16 @@ async fn one_unreadable_file_stops_the_collection_of_maps() {
 }
 
 #[tokio::test]
-async fn minutes_that_may_be_months_remove_nothing_that_only_months_would_keep() {
+async fn a_keep_of_minutes_removes_backups_of_any_greater_age() {
     const MINUTE: u64 = 60_000;
     let directory = tempfile::tempdir().unwrap();
     let location = open(&directory);
-    let as_months = Some(Duration::from_millis(900 * DAY));
-    let keep = Keep { duration: Duration::from_millis(30 * MINUTE), as_months };
+    let keep = Duration::from_millis(30 * MINUTE);
     let prune_at = async |now_ms| {
         let pruned = prune(&location, &PruneOptions { keep, now_ms, dry_run: false }, &drop).await;
         pruned.map(|pruned| pruned.backups_removed.len())
     };
-    // Months would remove this one too. Then a script backs up and prunes every 20 minutes.
+    // After an old backup, a script backs up and prunes every 20 minutes.
     Followed::new(&location, DAY, 1, &[]).await;
     let mut removed = Vec::new();
     for now_ms in (0..5).map(|run| 1_000 * DAY + run * 20 * MINUTE) {
@@ -159,9 +158,8 @@ async fn minutes_that_may_be_months_remove_nothing_that_only_months_would_keep()
 
     Followed::new(&location, 1_002 * DAY - 60 * MINUTE, 1, &[]).await;
     Followed::new(&location, 1_002 * DAY, 1, &[]).await;
-    let error = prune_at(1_002 * DAY).await.unwrap_err().to_string();
-    assert!(error.contains("write min, months or d"), "{error}");
-    assert_eq!(list(&location).await.unwrap().len(), 4);
+    assert_eq!(prune_at(1_002 * DAY).await.unwrap(), 3);
+    assert_eq!(list(&location).await.unwrap().len(), 1);
 }
 
 #[tokio::test]

@@ -6,11 +6,10 @@ use std::time::Duration;
 use anchorhold_client::v1;
 use anchorhold_localization::Gravity;
 use anchorhold_model::anchor::COORDINATE_M_MAX;
-use anchorhold_proto::query::{Expression, expression_warnings};
+use anchorhold_proto::query::Expression;
 use clap::Args;
 
 use crate::context::exit::{Exit, Failure};
-use crate::context::output::tell;
 
 /// Which anchors count.
 #[derive(Args, Clone, Debug, Default)]
@@ -35,18 +34,17 @@ pub(crate) struct FilterArgs {
     /// Compare properties.KEY, alias, creator, quality, create_time, update_time or expire_time by
     /// =, !=, <, <=, > or >= with a number, or with quoted text or a quoted time. A key with spaces or
     /// punctuation needs quotes: properties."KEY". FIELD IN ("A", "B") tests for one of several values,
-    /// FIELD:"TEXT" searches within a value in any case, tags:"TAG" tests for a tag, and FIELD:* whether
-    /// a field is set. Combine these with AND, OR, NOT and parentheses.
+    /// FIELD:"TEXT" searches within a value and ignores case and accents, tags:"TAG" tests for a tag, and
+    /// FIELD:* whether a field is set. Combine these with AND, OR, NOT and parentheses.
     ///
-    /// In quotes, * is plain text and not a wildcard. A date means 00:00 UTC and not the whole day, and
-    /// a time without an offset is UTC. A number in quotes compares as text, so "10" is less than "3".
+    /// There are no wildcards. A time needs an offset, and a date after < or >= means 00:00 UTC.
     /// docs/reference/queries.md has the whole grammar.
     #[arg(long = "where", value_name = "EXPRESSION")]
     expression: Option<String>,
 }
 
 impl FilterArgs {
-    /// The filter on the wire. Warns of what may mean something else than was intended.
+    /// The filter on the wire. Refuses what may mean something else than was intended.
     pub(crate) fn to_wire(&self) -> Result<v1::Filter, Failure> {
         let mut properties = BTreeMap::new();
         for (name, value) in &self.property {
@@ -68,7 +66,7 @@ impl FilterArgs {
                 "--help has the syntax",
             ));
         }
-        self.warnings().iter().for_each(|warning| tell(&format!("warning: {warning}")));
+        self.check_plain_values()?;
         Ok(v1::Filter {
             properties,
             tags_all: self.tag.clone(),
@@ -80,32 +78,40 @@ impl FilterArgs {
         })
     }
 
-    fn warnings(&self) -> Vec<String> {
-        let properties = self.property.iter().filter_map(|(name, value)| {
+    /// Refuses a property that looks like a condition, and a tag that looks like a list.
+    fn check_plain_values(&self) -> Result<(), Failure> {
+        for (name, value) in &self.property {
             // In small letters, a keyword is ordinary text unless another comparison follows.
             let before_sign = value.rsplit_once('=').unwrap_or_default().0.to_ascii_uppercase();
             let is_condition = value.starts_with(['=', ' ', '"', '\''])
-                || [" AND ", " OR "].iter().any(|it| value.contains(it) || before_sign.contains(it));
+                || [" AND ", " OR "]
+                    .iter()
+                    .any(|it| value.contains(it) || before_sign.contains(it));
             let (part, text) = if name.ends_with(['<', '>', '!']) {
                 ("name", name)
             } else if is_condition {
                 ("value", value)
+            } else if name.ends_with(' ') {
+                ("name", name)
             } else {
-                name.ends_with(' ').then_some(("name", name))?
+                continue;
             };
             let text = serde_json::Value::from(text.as_str());
-            Some(format!(
-                "--property looks for the {part} {text}; write NAME=VALUE, or to compare, use --where"
-            ))
-        });
-        let flags = [("--tag", &self.tag), ("--any-tag", &self.any_tag)];
-        let tags = flags.into_iter().flat_map(|(flag, tags)| {
-            tags.iter().filter(|tag| tag.contains(',')).map(move |tag| {
-                format!("{flag} looks for the one tag \"{tag}\"; for several, repeat {flag}")
-            })
-        });
-        let expression = expression_warnings(self.expression.as_deref().unwrap_or_default());
-        properties.chain(tags).chain(expression.iter().map(|it| format!("--where: {it}"))).collect()
+            let problem = format!("--property would look for the {part} {text}");
+            let next = "write NAME=VALUE; to compare, or to find exactly this text, use --where";
+            return Err(Failure::new(Exit::Usage, problem, next));
+        }
+        for (flag, tags) in [("--tag", &self.tag), ("--any-tag", &self.any_tag)] {
+            if let Some(tag) = tags.iter().find(|tag| tag.contains(',')) {
+                let tag = serde_json::Value::from(tag.as_str());
+                let problem = format!("{flag} would look for the one tag {tag}");
+                let next = format!(
+                    "for several, repeat {flag}; for a tag with a comma, use --where 'tags:\"A,B\"'"
+                );
+                return Err(Failure::new(Exit::Usage, problem, next));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -403,18 +409,18 @@ mod tests {
     }
 
     #[test]
-    fn a_property_with_two_conditions_gets_a_warning_in_any_case() {
-        for (property, count) in [
-            ("status=open AND site=A", 1),
-            ("status=open and site=A", 1),
-            ("status=open Or status=done", 1),
-            ("status=open OR done", 1),
-            ("name=Trinidad and Tobago", 0),
-            ("note=a=b and c", 0),
-            ("url=/?brand=a&color=b", 0),
+    fn a_property_with_two_conditions_is_refused_in_any_case() {
+        for (property, is_refused) in [
+            ("status=open AND site=A", true),
+            ("status=open and site=A", true),
+            ("status=open Or status=done", true),
+            ("status=open OR done", true),
+            ("name=Trinidad and Tobago", false),
+            ("note=a=b and c", false),
+            ("url=/?brand=a&color=b", false),
         ] {
             let args = FilterArgs { property: vec![pair(property).unwrap()], ..Default::default() };
-            assert_eq!(args.warnings().len(), count, "{property}");
+            assert_eq!(args.to_wire().is_err(), is_refused, "{property}");
         }
     }
 

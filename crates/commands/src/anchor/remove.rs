@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anchorhold_client::{Client, ClientError, Reason, v1};
 use anchorhold_proto::convert::anchor_from_wire;
-use anchorhold_proto::query::Expression;
+use anchorhold_proto::query::{Dialect, Expression};
 use anchorhold_proto::text;
 use anyhow::Context as _;
 use clap::Args;
@@ -137,10 +137,12 @@ async fn by_filter(
 }
 
 /// Refuses the page of a node that has ignored the expression. A node that is too old for this command
-/// lists every anchor instead.
+/// lists every anchor instead. One that is not finalized yet heeds accents in a search.
 fn check_matches(expression: &Expression, page: &[v1::Anchor]) -> anyhow::Result<()> {
+    let previous = Expression::parse_in(Dialect::Previous, expression.text())?;
     for anchor in page {
-        let matches = expression.holds(&anchor_from_wire(anchor.clone())?);
+        let anchor = anchor_from_wire(anchor.clone())?;
+        let matches = expression.holds(&anchor) || previous.holds(&anchor);
         anyhow::ensure!(matches, "a node has ignored --where: it must run 0.8.0 or later");
     }
     Ok(())
@@ -220,10 +222,14 @@ mod tests {
             etag: anchorhold_proto::etag::of_version(Version { incarnation: 1, revision: 1 }),
             pose,
             tags: vec![tag.to_owned()],
+            creator: "Zoë".to_owned(),
             ..Default::default()
         });
         let expression = Expression::parse("tags:'old'").unwrap();
         check_matches(&expression, &page[..1]).unwrap();
         assert!(check_matches(&expression, &page).unwrap_err().to_string().contains("ignored"));
+        for by_one_dialect in ["creator:'zoe'", "NOT creator:'zoe'"] {
+            check_matches(&Expression::parse(by_one_dialect).unwrap(), &page).unwrap();
+        }
     }
 }

@@ -55,14 +55,26 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// Reads an RFC 3339 time, or a duration with a unit: a bare number could be a year or a Unix time.
+    /// Reads an RFC 3339 time with its offset, or a duration with a unit: a bare number could be a year
+    /// or a Unix time.
     ///
     /// # Errors
     /// What would be right.
     pub fn parse(text: &str) -> Result<Self, String> {
+        if let Ok(time) = text.parse() {
+            let after_hour = text.split_once(':').map_or("", |(_, rest)| rest);
+            if !after_hour.contains(['Z', 'z', '+', '-']) {
+                return Err(
+                    "needs a time of day and a zone: Z for UTC, as in 2027-01-31T12:00:00Z, \
+                            or your offset, such as +09:00"
+                        .to_owned(),
+                );
+            }
+            return Ok(Self::At(time));
+        }
+        refuse_unit(text, "M")?;
         let relative = seconds(text).ok().filter(|_| text.parse::<f64>().is_err());
-        let moment = relative.map(Self::Relative).or_else(|| text.parse().ok().map(Self::At));
-        moment.ok_or_else(|| {
+        relative.map(Self::Relative).ok_or_else(|| {
             format!("{text:?} is not a time such as 2027-01-31T12:00:00Z, or a duration {EXAMPLES}")
         })
     }
@@ -90,12 +102,20 @@ impl Moment {
     }
 }
 
+/// Refuses a duration with `unit`, a letter that some tools read as minutes and others as months.
+pub(crate) fn refuse_unit(text: &str, unit: &str) -> Result<(), String> {
+    if text.split(|it: char| !it.is_alphabetic()).any(|word| word == unit) {
+        return Err(format!("{unit} may be minutes or months: write min, months or d"));
+    }
+    Ok(())
+}
+
 fn parse(text: &str, unit_s: f64, unit: &str) -> Result<Duration, String> {
     if let Ok(number) = text.parse::<f64>() {
         return Duration::try_from_secs_f64(number * unit_s)
             .map_err(|_| format!("must be a finite number of {unit}, not below 0"));
     }
-    // `5M` would be five months.
+    refuse_unit(text, "M")?;
     let duration = humantime::parse_duration(&text.to_ascii_lowercase());
     duration.map_err(|_| format!("{text:?} is not a number of {unit} or a duration {EXAMPLES}"))
 }
@@ -115,7 +135,7 @@ mod tests {
             ("500ms", 500),
             ("90s", 90_000),
             ("5m", 300_000),
-            ("5M", 300_000),
+            ("5MIN", 300_000),
             ("1.5h", 5_400_000),
             ("1h30m", 5_400_000),
             ("7d", 604_800_000),
@@ -138,5 +158,19 @@ mod tests {
         assert_eq!(at.in_future(), Timestamp { seconds: 86_400, nanos: 0 });
         assert_eq!(Moment::parse("2h"), Ok(Moment::Relative(Duration::from_secs(7_200))));
         assert!(Moment::parse("1800000000").is_err());
+    }
+
+    #[test]
+    fn a_time_without_an_offset_and_a_capital_m_are_refused() {
+        for text in ["2027-01-08", "2027-01-08T18:47:38", "2027-01-08 18:47:38.5"] {
+            assert!(Moment::parse(text).unwrap_err().contains("your offset"), "{text}");
+        }
+        let [tokyo, utc] = ["2027-01-08T18:47:38+09:00", "2027-01-08T09:47:38Z"].map(Moment::parse);
+        assert_eq!(tokyo.unwrap(), utc.unwrap());
+        for text in ["6M", "6 M", "1y6M", "1M15d"] {
+            for error in [seconds(text).unwrap_err(), Moment::parse(text).unwrap_err()] {
+                assert!(error.contains("write min, months or d"), "{text}");
+            }
+        }
     }
 }

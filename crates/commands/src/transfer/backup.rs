@@ -217,6 +217,7 @@ fn local_filter(filter: v1::Filter) -> Result<FilterSpec, Failure> {
     let v1::Filter { properties, tags_all, tags_any, creator, linked_to, expression, .. } = filter;
     let parsed =
         FilterSpec::from_wire(Some(v1::Filter { linked_to, expression, ..Default::default() }))
+            .and_then(|mut filter| filter.use_current_dialect().map(|()| filter))
             .map_err(|error| Failure::new(Exit::Usage, format!("the filter's {error}"), ""))?;
     let creator = Some(creator).filter(|creator| !creator.is_empty());
     Ok(FilterSpec { properties, tags_all, tags_any, creator, ..parsed })

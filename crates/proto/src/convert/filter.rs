@@ -15,7 +15,7 @@ use crate::limits::{
     CREATOR_BYTES_MAX, FEATURE_MAP_FORMAT_BYTES_MAX, FILTER_PROPERTIES_MAX, FILTER_TAGS_MAX,
     PROPERTIES_BYTES_MAX,
 };
-use crate::query::Expression;
+use crate::query::{Dialect, Expression};
 use crate::{FieldError, v1};
 
 /// Which anchors count.
@@ -42,7 +42,7 @@ pub struct FilterSpec {
 }
 
 impl FilterSpec {
-    /// Checks a filter.
+    /// Checks a filter. Its expression is in the previous dialect until [`Self::use_current_dialect`].
     ///
     /// # Errors
     /// [`FieldError`] with a path within the filter.
@@ -56,7 +56,8 @@ impl FilterSpec {
             feature_map_format,
             expression,
         } = filter.unwrap_or_default();
-        let expression = (!expression.is_empty()).then(|| Expression::parse(&expression));
+        let expression =
+            (!expression.is_empty()).then(|| Expression::parse_in(Dialect::Previous, &expression));
         let expression =
             expression.transpose().map_err(|it| FieldError::invalid("expression", it))?;
         let linked_to = (!linked_to.is_empty()).then(|| anchor_id_from_wire(&linked_to));
@@ -84,6 +85,18 @@ impl FilterSpec {
             expression,
             ..Self::default()
         })
+    }
+
+    /// Reads its expression by the current rules. The previous release cannot decode the result.
+    ///
+    /// # Errors
+    /// [`FieldError`] with a path within the filter.
+    pub fn use_current_dialect(&mut self) -> Result<(), FieldError> {
+        if let Some(expression) = &mut self.expression {
+            *expression = Expression::parse(expression.text())
+                .map_err(|it| FieldError::invalid("expression", it))?;
+        }
+        Ok(())
     }
 
     /// Whether it has no condition beside its viewer.
@@ -133,6 +146,8 @@ enum Tail {
     },
     /// The fields of `Viewed`, and the text of an expression.
     WithExpression(Option<Scope>, Option<Arc<Viewer>>, Option<String>, Option<AnchorId>, String),
+    /// The same for an expression in the current dialect. Since format 10.
+    WithExpression10(Option<Scope>, Option<Arc<Viewer>>, Option<String>, Option<AnchorId>, String),
 }
 
 impl Serialize for FilterSpec {
@@ -155,7 +170,11 @@ impl Serialize for FilterSpec {
         fields.serialize_field("feature_map_format", feature_map_format)?;
         if let Some(expression) = expression {
             let (viewer, text) = (viewer.clone(), expression.text().to_owned());
-            let tail = Tail::WithExpression(*scope, viewer, creator.clone(), *linked_to, text);
+            let variant = match expression.dialect() {
+                Dialect::Previous => Tail::WithExpression,
+                Dialect::Current => Tail::WithExpression10,
+            };
+            let tail = variant(*scope, viewer, creator.clone(), *linked_to, text);
             fields.serialize_field("scope", &tail)?;
         } else if viewer.as_ref().is_some_and(|viewer| viewer.is_nobody())
             && creator.is_none()
@@ -183,6 +202,11 @@ impl<'de> Deserialize<'de> for FilterSpec {
                 (scope, viewer, creator, linked_to)
             }
             Tail::WithExpression(scope, viewer, creator, linked_to, text) => {
+                let parsed = Expression::parse_in(Dialect::Previous, &text);
+                expression = Some(parsed.map_err(D::Error::custom)?);
+                (scope, viewer, creator, linked_to)
+            }
+            Tail::WithExpression10(scope, viewer, creator, linked_to, text) => {
                 expression = Some(Expression::parse(&text).map_err(D::Error::custom)?);
                 (scope, viewer, creator, linked_to)
             }

@@ -5,13 +5,23 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use anchorhold_model::{Alias, Anchor, Timestamp};
+use unicode_normalization::UnicodeNormalization as _;
 
 use super::decimal::Decimal;
 use super::parser::{self, ExpressionError};
 
 /// A checked expression.
 #[derive(Clone, Debug)]
-pub struct Expression(Arc<(String, Condition)>);
+pub struct Expression(Arc<(String, Condition, Dialect)>);
+
+/// The rules by which an expression is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// The rules of 0.8.0, which a node keeps until its cluster is finalized.
+    Previous,
+    /// Values that are easily misread are refused, and a search ignores accents.
+    Current,
+}
 
 /// A node of an expression's tree.
 #[derive(Debug)]
@@ -23,7 +33,7 @@ pub enum Condition {
     HasTag(String),
     Text(TextField, Comparator, String),
     Number(TextField, Comparator, Decimal),
-    /// The text has passed `fold_case`.
+    /// The text has passed `Dialect::fold`.
     Contains(TextField, String),
     /// Both lists ascend.
     In {
@@ -78,7 +88,21 @@ impl Expression {
     /// # Errors
     /// What is wrong, and where.
     pub fn parse(text: &str) -> Result<Self, ExpressionError> {
-        parser::parse(text).map(|condition| Self(Arc::new((text.to_owned(), condition))))
+        Self::parse_in(Dialect::Current, text)
+    }
+
+    /// Checks a text by the rules of a dialect.
+    ///
+    /// # Errors
+    /// What is wrong, and where.
+    pub fn parse_in(dialect: Dialect, text: &str) -> Result<Self, ExpressionError> {
+        let condition = parser::parse(dialect, text)?;
+        Ok(Self(Arc::new((text.to_owned(), condition, dialect))))
+    }
+
+    /// The dialect that it was parsed in.
+    pub fn dialect(&self) -> Dialect {
+        self.0.2
     }
 
     /// The text that it was parsed from.
@@ -88,7 +112,7 @@ impl Expression {
 
     /// Whether it is true of an anchor.
     pub fn holds(&self, anchor: &Anchor) -> bool {
-        self.condition().holds(anchor, &mut Vec::new())
+        self.condition().holds(anchor, self.dialect(), &mut Vec::new())
     }
 
     /// The root of its tree.
@@ -99,7 +123,7 @@ impl Expression {
 
 impl PartialEq for Expression {
     fn eq(&self, other: &Self) -> bool {
-        self.text() == other.text()
+        self.text() == other.text() && self.dialect() == other.dialect()
     }
 }
 
@@ -107,11 +131,16 @@ impl Eq for Expression {}
 
 impl Condition {
     /// `folded` keeps the values that were searched, so that each is folded once for an anchor.
-    fn holds<'a>(&'a self, anchor: &Anchor, folded: &mut Vec<(&'a TextField, String)>) -> bool {
+    fn holds<'a>(
+        &'a self,
+        anchor: &Anchor,
+        dialect: Dialect,
+        folded: &mut Vec<(&'a TextField, String)>,
+    ) -> bool {
         match self {
-            Self::And(parts) => parts.iter().all(|part| part.holds(anchor, folded)),
-            Self::Or(parts) => parts.iter().any(|part| part.holds(anchor, folded)),
-            Self::Not(part) => !part.holds(anchor, folded),
+            Self::And(parts) => parts.iter().all(|part| part.holds(anchor, dialect, folded)),
+            Self::Or(parts) => parts.iter().any(|part| part.holds(anchor, dialect, folded)),
+            Self::Not(part) => !part.holds(anchor, dialect, folded),
             Self::IsSet(Field::Text(field)) => field.of(anchor).is_some(),
             Self::IsSet(Field::Time(field)) => field.of(anchor).is_some(),
             Self::IsSet(Field::Quality) => anchor.quality.is_some(),
@@ -127,7 +156,7 @@ impl Condition {
             Self::Contains(field, text) => field.of(anchor).is_some_and(|value| {
                 let at =
                     folded.iter().position(|(known, _)| *known == field).unwrap_or_else(|| {
-                        folded.push((field, fold_case(value)));
+                        folded.push((field, dialect.fold(value)));
                         folded.len() - 1
                     });
                 folded[at].1.contains(text.as_str())
@@ -154,11 +183,23 @@ pub fn is_among(value: &str, numbers: &[Decimal]) -> bool {
             .is_some_and(|value| numbers.binary_search_by(|it| it.compare(&value)).is_ok())
 }
 
+impl Dialect {
+    /// The form in which a search compares texts.
+    pub(super) fn fold(self, text: &str) -> String {
+        if self == Self::Previous || text.is_ascii() {
+            return fold_case(text);
+        }
+        let is_accent = |it: &char| ('\u{300}'..='\u{36f}').contains(it);
+        // The rest is composed again, or `か` would be found in `が`, and `하` in `한`.
+        fold_case(&String::from_iter(text.nfd().filter(|it| !is_accent(it)).nfc()))
+    }
+}
+
 /// The same text for every case of a text.
 ///
 /// It ends in capitals, because these join `ß` with `ss`, `ς` with `σ`, and `ı` with `i`. The Turkish `İ`
 /// loses its dot.
-pub(super) fn fold_case(text: &str) -> String {
+fn fold_case(text: &str) -> String {
     if text.is_ascii() {
         return text.to_ascii_uppercase();
     }

@@ -6,13 +6,16 @@
 //!            | field "IN" "(" value { "," value } ")"
 //! ```
 //!
-//! Invariants: an error has a position, and repeats nothing of the text. Peers get the text, so one that
-//! the previous release accepts keeps its meaning, and a new spelling waits for a new format.
+//! Invariants: an error has a position, and repeats only numbers, times and the names of time fields.
+//! Peers get the text and its [`Dialect`], so a text keeps its meaning within a dialect, and a new
+//! spelling waits for a new format.
+
+mod misreading;
 
 use std::str::CharIndices;
 
 use super::decimal::Decimal;
-use super::expression::{Comparator, Condition, Field, TextField, TimeField, fold_case};
+use super::expression::{Comparator, Condition, Dialect, Field, TextField, TimeField};
 use crate::limits::{
     EXPRESSION_BYTES_MAX, EXPRESSION_COMPARISONS_MAX, EXPRESSION_LEVELS_MAX,
     EXPRESSION_LIST_VALUES_MAX,
@@ -44,14 +47,15 @@ const EXPECTED_VALUE: &str = "expected a number, or text in quotes";
 const QUOTE_THE_KEY: &str = "a key with spaces or punctuation needs quotes: properties.\"KEY\"";
 
 struct Parser<'a> {
+    dialect: Dialect,
     text: &'a str,
     /// The byte at which the next token begins.
     at: usize,
     comparisons: usize,
 }
 
-pub(super) fn parse(text: &str) -> Result<Condition, ExpressionError> {
-    let mut parser = Parser::new(text);
+pub(super) fn parse(dialect: Dialect, text: &str) -> Result<Condition, ExpressionError> {
+    let mut parser = Parser::new(dialect, text);
     if EXPRESSION_BYTES_MAX < text.len() {
         let problem = format!("longer than {EXPRESSION_BYTES_MAX} bytes");
         return Err(parser.error(EXPRESSION_BYTES_MAX, &problem));
@@ -66,14 +70,14 @@ pub(super) fn parse(text: &str) -> Result<Condition, ExpressionError> {
 
 /// What a text means that is one string in quotes, and nothing else.
 pub(super) fn unquote(text: &str) -> Option<String> {
-    let mut parser = Parser::new(text);
+    let mut parser = Parser::new(Dialect::Current, text);
     let string = parser.string().ok()??;
     (parser.rest().is_empty() && text.trim_end() == text).then_some(string)
 }
 
 impl<'a> Parser<'a> {
-    fn new(text: &'a str) -> Self {
-        Self { text, at: 0, comparisons: 0 }
+    fn new(dialect: Dialect, text: &'a str) -> Self {
+        Self { dialect, text, at: 0, comparisons: 0 }
     }
 
     fn expression(&mut self, level: usize) -> Result<Condition, ExpressionError> {
@@ -113,7 +117,11 @@ impl<'a> Parser<'a> {
             let problem = format!("more than {EXPRESSION_COMPARISONS_MAX} comparisons");
             return Err(self.error(self.at, &problem));
         }
-        let has_bare_key = self.word().strip_prefix("properties.").is_some_and(|it| !it.is_empty());
+        let name = self.word();
+        if name.starts_with('-') {
+            return Err(self.error(self.at, "expected a field: to negate, write NOT instead of -"));
+        }
+        let has_bare_key = name.strip_prefix("properties.").is_some_and(|it| !it.is_empty());
         let field = self.field()?;
         // What seems to follow such a key may be the rest of it, as in `addr:city`.
         let with_hint = |mut error: ExpressionError| {
@@ -124,10 +132,14 @@ impl<'a> Parser<'a> {
         };
         let start = self.at;
         if let Some((_, by)) = COMPARATORS.into_iter().find(|(sign, _)| self.take(sign)) {
-            return self.value(field, by);
+            let (start, condition) = (self.at, self.value(field, by)?);
+            self.check_text(start, |text| misreading::of_condition(name, &condition, text))?;
+            return Ok(condition);
         }
         if self.take(":") {
-            return self.after_colon(field).map_err(with_hint);
+            let (start, condition) = (self.at, self.after_colon(field).map_err(with_hint)?);
+            self.check_text(start, |text| misreading::of_condition(name, &condition, text))?;
+            return Ok(condition);
         }
         let problem = if self.take_keyword("IN") {
             match (field, self.take("(")) {
@@ -173,7 +185,9 @@ impl<'a> Parser<'a> {
         }
         match (field, self.string()?) {
             (Field::Tags, Some(tag)) => Ok(Condition::HasTag(tag)),
-            (Field::Text(field), Some(text)) => Ok(Condition::Contains(field, fold_case(&text))),
+            (Field::Text(field), Some(text)) => {
+                Ok(Condition::Contains(field, self.dialect.fold(&text)))
+            }
             (Field::Tags | Field::Text(_), None) => {
                 Err(self.error(start, "expected * or text in quotes after a colon"))
             }
@@ -186,9 +200,17 @@ impl<'a> Parser<'a> {
     /// Takes the values of a list, and its closing parenthesis.
     fn list(&mut self, field: TextField) -> Result<Condition, ExpressionError> {
         let (mut texts, mut numbers) = (Vec::new(), Vec::new());
+        if self.rest().starts_with(')') {
+            let problem = "the list is empty: give at least one number, or text in quotes";
+            return Err(self.error(self.at, problem));
+        }
         for _ in 0..EXPRESSION_LIST_VALUES_MAX {
+            let start = self.at;
             match self.string()? {
-                Some(text) => texts.push(text),
+                Some(text) => {
+                    self.check_text(start, misreading::of_list_value)?;
+                    texts.push(text);
+                }
                 None => {
                     let word = self.word();
                     let number = Decimal::parse(word);
@@ -228,6 +250,19 @@ impl<'a> Parser<'a> {
             (Field::Tags, _) => Err("tags cannot be compared: write tags:\"TAG\""),
         };
         condition.map_err(|problem| self.error(start, problem))
+    }
+
+    /// Refuses the value that was taken since `start`, if it is in quotes and `problem` finds one.
+    /// `problem` gets the text between the quotes, with its escapes as they were written.
+    fn check_text(
+        &self,
+        start: usize,
+        problem: impl FnOnce(&str) -> Option<String>,
+    ) -> Result<(), ExpressionError> {
+        let value = self.text[start..self.at].trim_end();
+        let text = value.strip_prefix(['"', '\'']).and_then(|it| it.strip_suffix(['"', '\'']));
+        let problem = text.filter(|_| self.dialect == Dialect::Current).and_then(problem);
+        problem.map_or(Ok(()), |problem| Err(self.error(start, &problem)))
     }
 
     /// Takes a text in quotes, if one follows.

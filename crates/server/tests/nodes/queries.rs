@@ -6,12 +6,14 @@ mod plain_scan;
 use std::time::Duration;
 
 use anchorhold_model::{Key, KeyRange};
+use anchorhold_proto::admin_v1::FinalizeClusterRequest;
+use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::convert::FilterSpec;
 use anchorhold_proto::query::Grouping;
 use anchorhold_proto::{Reason, v1};
 use anchorhold_server::protocol::{Level, ListQuery, Read, ShardCall, ShardReply, ShardRequest};
 
-use crate::cluster::{Cluster, geo};
+use crate::cluster::{ADMIN_KEY, Cluster, geo};
 use crate::credentials::reason;
 use crate::splitting::core;
 
@@ -70,6 +72,46 @@ async fn bad_queries_are_refused() {
     assert_eq!(reason(anchors.list_anchors(other).await.unwrap_err()), Reason::PageTokenMismatch);
     anchors.list_anchors(list("NOT tags:'a'", "createTime DESC")).await.unwrap();
     drop(anchors);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finalizing_begins_the_refusal_of_misread_values_and_the_search_without_accents() {
+    // One of the nodes has no replica, so it sends the expression to a peer.
+    let mut cluster = Cluster::start(4).await;
+    cluster.unfinalize().await;
+    let key = cluster.account("one", 1).await;
+    let mut anchors = in_a_line(3);
+    for (anchor, name) in anchors.iter_mut().zip(["Zurich", "Zürich", "Zu\u{308}rich"]) {
+        anchor.properties.insert("name".to_owned(), name.to_owned());
+    }
+    create(&cluster, &key, anchors).await;
+    let count = async |node, expression: &str| {
+        let request =
+            v1::CountAnchorsRequest { filter: matching(expression), ..Default::default() };
+        cluster.anchors(node, &key).count_anchors(request).await.map(|it| it.into_inner().count)
+    };
+    let (search, misread) = ("properties.name:'zürich'", "properties.name != 'Z*'");
+    for node in 0..4 {
+        assert_eq!(count(node, search).await.unwrap(), 1);
+        assert_eq!(count(node, misread).await.unwrap(), 3);
+    }
+
+    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap();
+    for node in 0..4 {
+        assert_eq!(count(node, search).await.unwrap(), 3);
+        assert_eq!(count(node, r"properties.name != 'Z\u002a'").await.unwrap(), 3);
+        let refused = count(node, misread).await.unwrap_err();
+        let words = "filter.expression: at position 20: * is not a wildcard";
+        assert!(refused.message().contains(words), "{refused}");
+        assert_eq!(reason(refused), Reason::FieldInvalid);
+    }
+    let near = v1::LocateRequest::from(v1::NearPoint::on_earth(0.0, 8.0, 0.0, 1));
+    let near = v1::LocateRequest { filter: matching(misread), ..near };
+    let refused = cluster.locates(0, &key).locate(near).await.unwrap_err();
+    assert_eq!(reason(refused), Reason::FieldInvalid);
+    drop(admin);
     cluster.stop_all().await;
 }
 

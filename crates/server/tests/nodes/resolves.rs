@@ -53,7 +53,7 @@ async fn a_search_for_maps_that_rejects_many_rows_needs_a_permit_for_scans() {
     let search = async |criterion: &Criterion, timeout_s| {
         let filter = v1::Filter {
             feature_map_format: "mine".to_owned(),
-            expression: "properties.priority > '99'".to_owned(),
+            expression: r"properties.priority > '\u00399'".to_owned(),
             ..Default::default()
         };
         let (criterion, filter) = (Some(criterion.clone()), Some(filter));

@@ -108,9 +108,10 @@ async fn old_points_and_one_from_the_future_mislead_no_command() {
     let old = scene.back_up();
     let restore = scene.line("backup restore vault --overwrite --dry-run");
     scene.user.says(&format!("{restore} --at 3h"), 0, "ended 1day 2");
-    scene.user.says("backup prune vault --keep 2m", CONFLICT, "write min, months or d");
+    scene.user.says("backup prune vault --keep 2m", USAGE, "write min, months or d");
     scene.user.says("backup prune vault --keep 2M", USAGE, "write min, months or d");
-    scene.user.says("backup prune vault --keep 1y2m", 0, "m in --keep means minutes");
+    scene.user.says("backup prune vault --keep 1y2m", USAGE, "write min, months or d");
+    scene.user.run("backup prune vault --keep 1y2min", 0);
     assert_eq!(scene.backups(), [&*oldest, &old]);
 
     scene.set_clock(20).await;

@@ -39,7 +39,7 @@ async fn the_examples_of_the_reference_page_give_what_it_says() {
         }
         let output = shell.run(&line);
         assert!(output.status.success(), "{example}: {output:?}");
-        assert_eq!(output.stderr.starts_with(b"warning"), note.contains('⚠'), "{example}");
+        assert!(!output.stderr.starts_with(b"warning"), "{example}");
         let result: Value = serde_json::from_slice(&output.stdout).unwrap();
         if flag == "--group-by" {
             assert_eq!(format!("{} groups", list(&result["groups"]).len()), expected);
@@ -54,27 +54,44 @@ async fn the_examples_of_the_reference_page_give_what_it_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_filter_that_may_mean_something_else_gets_a_warning_and_keeps_its_meaning() {
+async fn a_filter_that_may_mean_something_else_is_refused() {
     let cluster = shared().await;
     let shell = Shell::new(&cluster, &cluster.account(1).await.unwrap());
     let create = ["anchor", "create", "--lat=1", "--lon=2", "--alias=keep-1"];
     shell.json(&[&create[..], &["--tag=a,b", "--property=status==open"]].concat());
-    for (flag, count, words) in [
-        ("--property=status==open", 1, "the value \"=open\""),
-        ("--property=status = open", 0, "the value \" open\""),
-        ("--property=status =open", 0, "the name \"status \""),
-        ("--property=status='open'", 0, "the value \"'open'\""),
-        ("--property=status=\"open\"", 0, "use --where"),
-        ("--property=status=open AND site=A", 0, "use --where"),
-        ("--any-tag=a,b", 1, "repeat --any-tag"),
-        ("--tag=a,b", 1, "repeat --tag"),
+    for (flag, words) in [
+        ("--property=status==open", "the value \"=open\""),
+        ("--property=status = open", "the value \" open\""),
+        ("--property=status =open", "the name \"status \""),
+        ("--property=owner!=bob", "the name \"owner!\""),
+        ("--property=status='open'", "the value \"'open'\""),
+        ("--property=status=\"open\"", "use --where"),
+        ("--property=status=open AND site=A", "use --where"),
+        ("--any-tag=a,b", "repeat --any-tag"),
+        ("--tag=a,b", "repeat --tag"),
+        ("--where=alias != 'keep-*'", "* is not a wildcard"),
+        ("--where=NOT alias:'keep%'", "% is not a wildcard"),
+        ("--where=create_time < '2127-01-08T18:47:38'", "has no offset"),
+        ("--where=create_time <= '2127-01-08'", "not the whole day"),
+        ("--where=alias > '3'", "without quotes"),
+        ("--where=alias:''", "FIELD:*"),
+        ("--where=alias IN ()", "the list is empty"),
+        ("--where=-alias='test-1'", "write NOT"),
     ] {
-        shell.fails(&["anchor", "count", flag], 0, words);
-        assert_eq!(shell.json(&["anchor", "count", flag])["anchors"], count, "{flag}");
+        shell.fails(&["anchor", "count", flag], USAGE, words);
+        shell.fails(&["anchor", "rm", "--yes", flag], USAGE, words);
     }
+    let exactly = "--where=tags:'a,b' AND properties.status = '=open'";
+    assert_eq!(shell.json(&["anchor", "count", exactly])["anchors"], 1);
     assert_eq!(messages(&shell, &["anchor", "count", "--property=a b=c=d, 'e'", "--tag=a b"]), "");
-    // Without a terminal, the question for confirmation ends the command.
-    shell.fails(&["anchor", "rm", "--where=alias != 'keep-*'"], USAGE, "not a wildcard");
+    for (time, words) in [("6M", "min, months or d"), ("2127-01-08T18:47:38", "your offset")] {
+        shell.fails(
+            &["anchor", "create", "--lat=1", "--lon=2", "--expire-time", time],
+            USAGE,
+            words,
+        );
+        shell.fails(&["export", "-", "--changed-since", time], USAGE, words);
+    }
     assert_eq!(shell.json(&["anchor", "count"])["anchors"], 1);
 }
 
@@ -158,7 +175,7 @@ async fn an_expression_selects_what_is_counted_exported_removed_and_restored() {
         USAGE,
         "two values",
     );
-    shell.fails(&["anchor", "count", "--property=priority>=3"], 0, "use --where");
+    shell.fails(&["anchor", "count", "--property=priority>=3"], USAGE, "use --where");
     assert_eq!(list(&run(&format!("anchor rm {urgent} --dry-run"))["first_anchors"]).len(), 2);
     assert_eq!(run(&format!("anchor rm {urgent} --yes"))["anchors_removed"], 2);
     assert_eq!(run("anchor count")["anchors"], 3);

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anchorhold_backup::{FollowEvent, FollowOptions, FollowTask, Keep, now_ms};
+use anchorhold_backup::{FollowEvent, FollowOptions, FollowTask, now_ms};
 use anyhow::Context as _;
 use clap::Args;
 
-use super::points::{keep, warn_of_minutes};
+use super::points::keep;
 use super::{LocationArgs, PinnedArgs, ask_for_region, report, with_exit_code};
 use crate::context::output::{self, counted};
 use crate::context::signal::stop_signal;
@@ -39,7 +39,7 @@ pub(super) struct FollowArgs {
     full_every: Duration,
     /// Prune after each full backup, and keep every point of this last while [default: keep all]
     #[arg(long, value_name = "TIME", value_parser = keep)]
-    keep: Option<Keep>,
+    keep: Option<Duration>,
     /// Serve Prometheus metrics at http://ADDRESS/metrics, without TLS
     #[arg(long, value_name = "ADDRESS")]
     metrics_address: Option<SocketAddr>,
@@ -78,7 +78,6 @@ impl FollowArgs {
         let Self {
             account, pinned: PinnedArgs { without_pinned }, interval, full_every, keep, ..
         } = self;
-        keep.into_iter().for_each(warn_of_minutes);
         // Also while no region is pinned: one may be later.
         let endpoints_region = ask_for_region(context).await?;
         let options =

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anchorhold_backup::{AccountStatus, Keep, PruneOptions, Restorable, now_ms, time_text};
+use anchorhold_backup::{AccountStatus, PruneOptions, Restorable, now_ms, time_text};
 use clap::Args;
 use serde_json::json;
 
@@ -33,7 +33,7 @@ pub(super) struct PruneArgs {
     location: LocationArgs,
     /// Keep every point of this last while, such as 90min, 7d or 6months; the newest backup always stays
     #[arg(long, value_name = "TIME", value_parser = keep)]
-    keep: Keep,
+    keep: Duration,
     /// Show what would be done, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -141,7 +141,6 @@ impl PruneArgs {
         if !self.dry_run {
             location.check_writer().map_err(with_exit_code)?;
         }
-        warn_of_minutes(self.keep);
         let options = PruneOptions { keep: self.keep, now_ms: now_ms(), dry_run: self.dry_run };
         let pruned = anchorhold_backup::prune(&location, &options, &|it| display.show(it)).await;
         let pruned = display.finish(pruned, "run the command again to finish")?;
@@ -161,37 +160,19 @@ impl PruneArgs {
 }
 
 /// A duration with a unit: whoever writes `--keep 7` means days or backups, not seconds.
-pub(super) fn keep(text: &str) -> Result<Keep, String> {
+pub(super) fn keep(text: &str) -> Result<Duration, String> {
     if text.parse::<f64>().is_ok() {
         return Err("needs a unit, such as 7d or 12h".to_owned());
     }
-    let letters: Vec<char> = text.chars().collect();
-    let words = letters.chunk_by(|one, next| one.is_alphabetic() == next.is_alphabetic());
-    let words: Vec<String> = words.map(String::from_iter).collect();
-    // Elsewhere `3M` is read as minutes. Here that would delete months of backups.
-    if words.iter().any(|word| word == "M") {
-        return Err("M may be minutes or months: write min, months or d".to_owned());
-    }
-    let in_months: String = words.iter().map(|it| if it == "m" { "months" } else { it }).collect();
-    let as_months =
-        (in_months != text).then(|| duration::seconds(&in_months).unwrap_or(Duration::MAX));
-    Ok(Keep { duration: duration::seconds(text)?, as_months })
+    // For restic, `3m` is three months. As minutes, it would delete months of backups.
+    duration::refuse_unit(text, "m")?;
+    duration::seconds(text)
 }
 
-pub(super) fn warn_of_minutes(keep: Keep) {
-    if keep.as_months.is_some() {
-        output::tell("warning: m in --keep means minutes, not months: write min, months or d");
-    }
-}
-
-/// Reads `--at`. A time in the wrong zone would restore a point from before or after the mistake.
+/// Reads `--at`, which must not be in the future.
 pub(super) fn past_moment(text: &str) -> Result<Moment, String> {
     let moment = Moment::parse(text)?;
     let Moment::At(time) = moment else { return Ok(moment) };
-    let after_hour = text.split_once(':').map_or("", |(_, rest)| rest);
-    if !after_hour.contains(['Z', 'z', '+', '-']) {
-        return Err("needs a time of day and a zone, such as 2027-01-31T12:00:00Z".to_owned());
-    }
     // The cluster's clocks may be a little ahead.
     if u64::try_from(time.seconds).is_ok_and(|seconds| now_ms() / 1_000 + 60 < seconds) {
         return Err(format!("{time} is in the future; leave --at out for the newest point"));
@@ -204,18 +185,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_bare_m_in_keep_may_mean_months() {
-        let read = |text: &str| duration::seconds(text).unwrap();
-        for (text, months) in [("3m", "3months"), ("2y 5 m", "2y5months"), ("1m15d", "1month15d")] {
-            assert_eq!(
-                keep(text),
-                Ok(Keep { duration: read(text), as_months: Some(read(months)) })
-            );
+    fn keep_refuses_a_bare_m() {
+        for text in ["3m", "2y 5 m", "1m15d", "1y3M"] {
+            assert!(keep(text).unwrap_err().contains("write min, months or d"), "{text}");
         }
         for text in ["3min", "3 Months", "250ms", "45minutes", "9d"] {
-            assert_eq!(keep(text), Ok(Keep { duration: read(text), as_months: None }));
+            assert_eq!(keep(text), Ok(duration::seconds(text).unwrap()));
         }
-        assert!(keep("1y3M").unwrap_err().contains("write min, months or d"));
     }
 
     #[test]

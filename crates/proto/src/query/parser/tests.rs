@@ -1,12 +1,47 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::query::expression_warnings;
+
+/// Parses a text that both dialects must read alike.
+#[track_caller]
+fn parse(text: &str) -> Result<Condition, ExpressionError> {
+    let [previous, current] =
+        [Dialect::Previous, Dialect::Current].map(|it| super::parse(it, text));
+    assert_eq!(format!("{previous:?}"), format!("{current:?}"));
+    current
+}
 
 #[track_caller]
 fn refuses(text: &str, position: usize, words: &str) {
     let error = parse(text).unwrap_err();
     assert!(error.position == position && error.problem.contains(words), "{text}: {error}");
+}
+
+#[test]
+fn only_the_current_dialect_refuses_values_that_are_easily_misread() {
+    #[derive(serde::Deserialize)]
+    struct Case {
+        expression: String,
+        problem: Option<String>,
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/queries/misreadings.json");
+    let cases: Vec<Case> = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    assert!(!cases.is_empty());
+    for Case { expression, problem } in cases {
+        super::parse(Dialect::Previous, &expression).unwrap();
+        let error = super::parse(Dialect::Current, &expression).err();
+        assert_eq!(error.as_ref().map(|it| &it.problem), problem.as_ref(), "{expression}");
+        if let Some(error) = error {
+            assert!(matches!(expression.chars().nth(error.position - 1), Some('"' | '\'')));
+        }
+    }
+}
+
+#[test]
+fn an_empty_list_and_a_minus_sign_are_refused_with_their_cause() {
+    refuses("properties.team IN ( )", 22, "the list is empty");
+    refuses("-alias='test-1'", 1, "write NOT");
+    refuses("tags:* AND -(alias:*)", 12, "write NOT");
 }
 
 #[test]
@@ -65,7 +100,7 @@ const SPELLINGS: [(&str, &str); 14] = [
     ("not tags:*", "NOT tags:*"),
     ("(tags:* AND alias:* and creator:*)", "(tags:* AND alias:* AND creator:*)"),
     ("(tags:* Or alias:*)", "(tags:* OR alias:*)"),
-    ("createTime > '2020-01-01'", "create_time > '2020-01-01'"),
+    ("createTime >= '2020-01-01'", "create_time >= '2020-01-01'"),
     ("updateTime:*", "update_time:*"),
     ("expireTime:*", "expire_time:*"),
     (r"tags:'Gen\u00e8ve \u00C8'", "tags:'Genève È'"),
@@ -109,7 +144,7 @@ fn each_limit_can_be_reached_but_not_crossed() {
     refuses(&list(101), 211, "100 values");
     refuses(&list(2_000), 2_049, "2048 bytes");
     refuses(&with_list(32), 525, "32 comparisons");
-    refuses(&["alias:''"; 33].join(" or "), 385, "32 comparisons");
+    refuses(&["tags:'a'"; 33].join(" or "), 385, "32 comparisons");
 }
 
 proptest! {
@@ -117,9 +152,10 @@ proptest! {
     fn any_error_lies_within_the_text(
         text in r#"((?i:NOT |AND |OR | IN ?\()|tags|alias|properties\.|update(_t|T)ime>'[-+0-9T:.é]{0,30}'|==|<>|'\\u(d83d|de00|00e8|[0é]{0,4})|[()'"\\:*=<é1 ,\u{e48}]){0,12}"#
     ) {
-        expression_warnings(&text);
-        if let Err(error) = parse(&text) {
-            prop_assert!(error.position <= text.chars().count() + 1);
+        for dialect in [Dialect::Previous, Dialect::Current] {
+            if let Err(error) = crate::query::parser::parse(dialect, &text) {
+                prop_assert!(error.position <= text.chars().count() + 1);
+            }
         }
     }
 

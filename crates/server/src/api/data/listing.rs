@@ -73,7 +73,7 @@ pub(super) async fn count(
 /// Limits a listing to what the caller may see.
 fn confined_query(call: &Call, mut spec: ListSpec) -> Result<PageQuery, Failure> {
     confinement::check_region(call, spec.space, spec.region.as_ref())?;
-    call.confine(&mut spec.filter);
+    call.confine("filter", &mut spec.filter)?;
     Ok(PageQuery {
         account: call.account()?,
         space: spec.space,

@@ -79,8 +79,8 @@ async fn search(
     let field = |item| format!("skip_ids[{item}]");
     let mut skipped_names = Replaced::within(account, &mut request.skip_ids, field)?;
     let mut spec = localize_from_wire(request)?;
-    call.confine(&mut spec.filter);
-    call.confine(&mut spec.linked_filter);
+    call.confine("filter", &mut spec.filter)?;
+    call.confine("linked_filter", &mut spec.linked_filter)?;
     check_prior(call, &spec.prior)?;
     let tracking_from_camera = spec.observation.tracking_from_camera.map(transform_from_wire);
     let observation = for_shards(call, spec.observation).await?;

@@ -71,7 +71,7 @@ pub(super) async fn locate(
         Criterion::Near(_) | Criterion::Region(_) | Criterion::Radio(_) => &mut [],
     };
     replaced.resolve(&call, named, &spec.read).await?;
-    call.confine(&mut spec.filter);
+    call.confine("filter", &mut spec.filter)?;
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());
     let mut located = match spec.criterion.clone() {
         Criterion::Ids(ids) => by_ids(&call, account, ids, &spec).await?,

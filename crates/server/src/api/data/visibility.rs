@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::{Anchor, AnchorId, Key};
 use anchorhold_proto::convert::{FilterSpec, ReadSpec, read_from_wire};
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
@@ -30,8 +31,13 @@ impl Call {
     }
 
     /// Limits a client's filter to the scope of the caller's token, and to the anchors that it sees.
-    pub(super) fn confine(&self, filter: &mut FilterSpec) {
+    /// In a finalized cluster, also reads its expression by the current rules. `field` names the filter.
+    pub(super) fn confine(&self, field: &str, filter: &mut FilterSpec) -> Result<(), Failure> {
         (filter.scope, filter.viewer) = (self.caller.scope(), self.caller.viewer().cloned());
+        if self.core.host.protocol().has_format(FORMAT_10) {
+            filter.use_current_dialect().map_err(|error| error.within(field))?;
+        }
+        Ok(())
     }
 
     /// Makes guessing ids slow for a token for known ids: each that is not found counts as a call.

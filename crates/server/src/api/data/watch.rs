@@ -88,7 +88,7 @@ impl Watches {
             let cluster_id = call.core.host.identity().cluster_id;
             let (scope, viewer) = (call.caller.scope(), call.caller.viewer().cloned());
             let mut spec = watch_from_wire(cluster_id, account.0, scope, viewer, request)?;
-            call.confine(&mut spec.filter);
+            call.confine("filter", &mut spec.filter)?;
             confinement::check_region(&call, spec.space, spec.region.as_ref())?;
             let holder = Holder::of(&call.caller);
             let opening = Opening { account, spec, holder, deadline: call.deadline, silence };

@@ -86,7 +86,9 @@ fn comparison(random: &mut StdRng, sample: &v1::Anchor) -> (String, Predicate) {
         6 => {
             let text = text_of(sample, field).map_or("", String::as_str);
             let part = String::from_iter(text.chars().take(2)).to_lowercase();
-            let expression = format!("{field}:{:?}", part.to_uppercase());
+            let search =
+                if part.is_empty() { "*".to_owned() } else { quoted(&part.to_uppercase()) };
+            let expression = format!("{field}:{search}");
             let contains = move |value: &String| value.to_lowercase().contains(&part);
             (expression, Box::new(move |it| text_of(it, field).is_some_and(&contains)))
         }
@@ -94,18 +96,26 @@ fn comparison(random: &mut StdRng, sample: &v1::Anchor) -> (String, Predicate) {
         _ => {
             let text = text_of(sample, field).cloned().unwrap_or_default();
             (
-                format!("{field} {sign} {text:?}"),
+                format!("{field} {sign} {}", quoted(&text)),
                 Box::new(move |it| holds(text_of(it, field).map(|it| it.cmp(&text)))),
             )
         }
     }
 }
 
+/// A text in quotes, with the escapes that ask for the literal meaning of a number or a `*`.
+fn quoted(text: &str) -> String {
+    if text.parse::<f64>().is_ok() {
+        return format!("'\\u{:04x}{}'", text.as_bytes()[0], &text[1..]);
+    }
+    format!("{text:?}").replace('*', r"\u002a")
+}
+
 fn list(random: &mut StdRng, sample: &v1::Anchor, field: &'static str) -> (String, Predicate) {
     let mut texts = vec![text_of(sample, field).cloned().unwrap_or_default()];
     texts.extend((0..random.random_range(0..9)).map(|_| random.random_range(0..200).to_string()));
     let number = *[None, None, Some(3.0), Some(-2.0)].choose(random).unwrap();
-    let values = texts.iter().map(|it| format!("{it:?}")).chain(number.map(|it| format!("{it}")));
+    let values = texts.iter().map(|it| quoted(it)).chain(number.map(|it| format!("{it}")));
     let expression = format!("{field} in ({})", Vec::from_iter(values).join(", "));
     let is_listed = move |value: &String| {
         texts.contains(value) || number.is_some_and(|number: f64| value.parse() == Ok(number))
