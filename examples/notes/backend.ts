@@ -28,8 +28,7 @@ if (!ANCHORHOLD_ENDPOINTS || !ANCHORHOLD_API_KEY) {
   process.exit(2);
 }
 const endpoints = ANCHORHOLD_ENDPOINTS.split(",");
-// Without `strictFilters`, a filter by a parameter that a request lacks would match every user's anchors.
-const client = new Client({ endpoints, token: ANCHORHOLD_API_KEY, strictFilters: true });
+const client = new Client({ endpoints, token: ANCHORHOLD_API_KEY });
 
 /** Believes the name that the page sends. Your app checks its own login here. */
 async function userOf(request: IncomingMessage): Promise<string | undefined> {

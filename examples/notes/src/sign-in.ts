@@ -56,8 +56,6 @@ export async function signIn(user: string, onRefusal: (error: AnchorholdError) =
   const unused = [token];
   return new Client({
     endpoints: endpoints.length > 0 ? endpoints : location.origin,
-    // A filter with a missing value fails, instead of matching every anchor.
-    strictFilters: true,
     // The client calls this at first, and whenever its token has expired.
     token: () => unused.pop() ?? fetchGrant(user).then((grant) => grant.token, (error: unknown) => {
       if (error instanceof AnchorholdError) onRefusal(error);

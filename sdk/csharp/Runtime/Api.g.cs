@@ -505,19 +505,26 @@ namespace Anchorhold.Api
     public sealed class Filter
     {
         /// <summary>Properties that the anchor must have, with exactly these values. At most 16.</summary>
-        [Preserve, JsonProperty("properties")] public Dictionary<string, string> Properties { get; set; } = new();
+        [Preserve, JsonProperty("properties")] public Dictionary<string, string> Properties { get => properties; set => properties = Condition.Checked(value, nameof(Properties)); }
+        private Dictionary<string, string> properties = new();
         /// <summary>Tags that the anchor must all have. At most 32.</summary>
-        [Preserve, JsonProperty("tagsAll")] public List<string> TagsAll { get; set; } = new();
+        [Preserve, JsonProperty("tagsAll")] public List<string> TagsAll { get => tagsAll; set => tagsAll = Condition.Checked(value, nameof(TagsAll)); }
+        private List<string> tagsAll = new();
         /// <summary>Tags of which the anchor must have at least one, if any are given. At most 32.</summary>
-        [Preserve, JsonProperty("tagsAny")] public List<string> TagsAny { get; set; } = new();
+        [Preserve, JsonProperty("tagsAny")] public List<string> TagsAny { get => tagsAny; set => tagsAny = Condition.Checked(value, nameof(TagsAny)); }
+        private List<string> tagsAny = new();
         /// <summary>The creator that the anchor must have, at most 128 bytes. Empty means any.</summary>
-        [Preserve, JsonProperty("creator")] public string Creator { get; set; } = "";
+        [Preserve, JsonProperty("creator")] public string Creator { get => creator; set => creator = Condition.Checked(value, nameof(Creator)); }
+        private string creator = "";
         /// <summary>The id of an anchor that the anchor must have a link to. Empty means any.</summary>
-        [Preserve, JsonProperty("linkedTo")] public string LinkedTo { get; set; } = "";
+        [Preserve, JsonProperty("linkedTo")] public string LinkedTo { get => linkedTo; set => linkedTo = Condition.Checked(value, nameof(LinkedTo)); }
+        private string linkedTo = "";
         /// <summary>The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map.</summary>
-        [Preserve, JsonProperty("featureMapFormat")] public string FeatureMapFormat { get; set; } = "";
+        [Preserve, JsonProperty("featureMapFormat")] public string FeatureMapFormat { get => featureMapFormat; set => featureMapFormat = Condition.Checked(value, nameof(FeatureMapFormat)); }
+        private string featureMapFormat = "";
         /// <summary>A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority &gt; 3`. Empty means none. A comparison is a field, one of `=`, `!=`, `&lt;`, `&lt;=`, `&gt;`, `&gt;=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value in any case, and `FIELD IN ("A", "B")` tests for one of up to 100 values. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or a date, which means 00:00 UTC; a time without an offset is UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings.</summary>
-        [Preserve, JsonProperty("expression")] public string Expression { get; set; } = "";
+        [Preserve, JsonProperty("expression")] public string Expression { get => expression; set => expression = Condition.Checked(value, nameof(Expression)); }
+        private string expression = "";
     }
 
     /// <summary>Request of ForgetErasure.</summary>

@@ -25,6 +25,19 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("paths")] public List<string> Paths { get; set; } = new();
     }
 
+    /// <summary>The setters of <see cref="Filter"/> refuse a condition that JSON or a node would drop.</summary>
+    internal static class Condition
+    {
+        public static T Checked<T>(T? value, string name) where T : class
+        {
+            // Every anchor does have all of no tags or properties.
+            var isEmpty = value is "" || (name == nameof(Filter.TagsAny) && value is ICollection { Count: 0 });
+            if (value != null && !isEmpty) return value;
+            throw new ArgumentException(
+                $"a filter's {name} must not be {(isEmpty ? "empty" : "null")}: it would match every anchor. Leave out a condition that you do not want");
+        }
+    }
+
     /// <summary>A unary method of the API. <see cref="Methods"/> has them all.</summary>
     public sealed class Method<TRequest, TResponse>
     {

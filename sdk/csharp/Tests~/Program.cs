@@ -53,6 +53,28 @@ var tests = new Dictionary<string, Func<Task>>
             }
         }
     },
+    ["a condition that is given never vanishes"] = async () =>
+    {
+        foreach (var (problem, make) in new (string, Func<Filter>)[]
+        {
+            ("Creator must not be empty", () => new() { Creator = "" }),
+            ("Creator must not be null", () => new() { Creator = null }),
+            ("LinkedTo must not be empty", () => new() { LinkedTo = "" }),
+            ("FeatureMapFormat must not be empty", () => new() { FeatureMapFormat = "" }),
+            ("Expression must not be empty", () => new() { Expression = "" }),
+            ("TagsAny must not be empty", () => new() { TagsAny = [] }),
+            ("TagsAny must not be null", () => new() { TagsAny = null }),
+            ("TagsAll must not be null", () => new() { TagsAll = null }),
+            ("Properties must not be null", () => new() { Properties = null }),
+        })
+        {
+            Equal(true, (await Throws<ArgumentException>(() => Task.FromResult(make()))).Message.Contains(problem));
+        }
+        var node = new Node(Reply("{}"));
+        await node.Client().CountAnchorsAsync(new() { Filter = new() { Properties = [], TagsAll = [] } });
+        await node.Client().CountAnchorsAsync(new() { Filter = new() { TagsAny = { "a" }, Creator = "ann" } });
+        Equal(JArray.Parse("[{}, {'tagsAny': ['a'], 'creator': 'ann'}]"), node.Requests.Select(it => it.Body["filter"]));
+    },
     ["the pages of a count are added up"] = async () =>
     {
         var node = new Node(

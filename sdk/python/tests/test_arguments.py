@@ -5,12 +5,17 @@ import subprocess
 import sys
 import traceback
 import unittest
+from copy import deepcopy
+from dataclasses import replace
 from datetime import datetime
+from functools import partial
 
 import numpy as np
 from fake_node import Fail, FakeNode
 
 import anchorhold as ah
+from anchorhold import _wire
+from anchorhold.v1 import anchor_pb2
 from anchorhold.v1 import localization_service_pb2 as pb
 
 SECRET = "ahk_" + "s3cret"
@@ -79,6 +84,35 @@ class Arguments(unittest.TestCase):
             ("no heights", lambda: client.create_token("s", scope=ah.Circle(HERE, 1, (0, 1)))),
         ]
         self.check(cases)
+
+    def test_a_condition_that_is_given_never_vanishes(self):
+        client, texts = self.client, ["creator", "linked_to", "expression"]
+        names = ["properties", "tags_all", "tags_any", *texts]
+        refused = [(name, None, "None") for name in names]
+        refused += [(name, "", "empty") for name in texts]
+        refused += [("tags_any", it, "empty") for it in ([], (), set(), np.array([]))]
+        calls = [
+            client.list_anchors,
+            client.count_anchors,
+            client.watch,
+            client.mirror,
+            partial(client.nearest, HERE),
+        ]
+        for name, value, what in refused:
+            words, given = f"{name} must not be {what}.*Leave out", ah.Filter(**{name: value})
+            self.check((words, partial(call, filter=given)) for call in calls)
+        owner = ah.Filter(properties={"owner": None})
+        self.check([("property 'owner' must be", partial(client.list_anchors, filter=owner))])
+
+    def test_a_filter_sends_only_the_conditions_that_are_given(self):
+        given = ah.Filter(properties={"note": ""}, tags_any=["a"])
+        for it, expected in [
+            (ah.Filter(), {}),
+            (ah.Filter(properties={}, tags_all=[]), {}),
+            (replace(given, creator="ann"), vars(given) | {"creator": "ann"}),
+        ]:
+            sent = {name: value for name, value in expected.items() if value}
+            self.assertEqual(_wire.anchor_filter(deepcopy(it)), anchor_pb2.Filter(**sent))
 
     def test_bad_arrays_are_explained(self):
         def localize(keypoints, descriptors):

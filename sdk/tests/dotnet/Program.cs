@@ -72,7 +72,7 @@ async Task<object> Run(Request it)
             return (await client.LocateAsync(new() { NearPoint = new() { Local = new() { Space = it.Space, XM = it.X } } })).Select(one => one.Anchor.Id);
         case "list":
             var ids = new List<string>();
-            await foreach (var one in client.ListAnchorsAsync(new() { Space = space, PageSize = it.PageSize, Filter = new() { LinkedTo = it.LinkedTo ?? "" } })) ids.Add(one.Id);
+            await foreach (var one in client.ListAnchorsAsync(new() { Space = space, PageSize = it.PageSize, Filter = it.LinkedTo == null ? null : new() { LinkedTo = it.LinkedTo } })) ids.Add(one.Id);
             return ids;
         case "query":
             var (above, newest) = (new Filter { Expression = "properties.n > 8" }, new List<string>());

@@ -59,7 +59,7 @@ const commands = {
     mirror?.close();
     if (device) resolver?.reset();
     device = device?.close();
-    client = new Client({ endpoints, token, timeoutMs: timeoutS * 1000, strictFilters: true, encodeJpeg: pixels ? undefined : encodeJpeg });
+    client = new Client({ endpoints, token, timeoutMs: timeoutS * 1000, encodeJpeg: pixels ? undefined : encodeJpeg });
   },
   create: async ({ space, x }) => (await client.createAnchor({ pose: { local: { space, xM: x } } })).id,
   get: async ({ id }) => (await client.getAnchor(id)).properties,
@@ -68,7 +68,7 @@ const commands = {
   nearest: async ({ space, x }) => (await client.locate({ nearPoint: { local: { space, xM: x } } })).map((it) => it.anchor.id),
   async list({ space, pageSize, linkedTo }) {
     const ids = [];
-    for await (const { id } of client.listAnchors({ space: { local: space }, pageSize, filter: { linkedTo } })) ids.push(id);
+    for await (const { id } of client.listAnchors({ space: { local: space }, pageSize, filter: linkedTo ? { linkedTo } : {} })) ids.push(id);
     return ids;
   },
   async query({ space }) {

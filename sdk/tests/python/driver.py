@@ -115,7 +115,7 @@ async def run(it):
             found = await done(client.nearest(ah.LocalPose(it.space, it.x, 0)))
             return [one.anchor.id for one in found]
         case "list":
-            linked = ah.Filter(linked_to=it.linkedTo)
+            linked = ah.Filter(linked_to=it.linkedTo) if it.linkedTo else None
             listed = client.list_anchors(space=it.space, page_size=it.pageSize, filter=linked)
             return [one.id async for one in listed] if IS_ASYNC else [one.id for one in listed]
         case "query":

@@ -1,7 +1,7 @@
 // The messages of the device module: the length of a JSON header, the header, and raw bytes.
 
 import { AnchorholdError, type Failure } from "./error.js";
-import { finiteNumbers } from "./transport.js";
+import { toJson } from "./json.js";
 
 /** One running copy of the module. */
 export interface ModuleInstance {
@@ -37,7 +37,7 @@ export class ModuleEnded extends Error {
 
 /** Leaves an `error` in the answer to the caller. */
 export async function exchange<T>(instance: ModuleInstance, call: string, fields: object, raw?: Uint8Array): Promise<[T, Uint8Array]> {
-  const header = new TextEncoder().encode(JSON.stringify({ call, nowMs: Math.floor(Date.now()), ...fields }, finiteNumbers));
+  const header = new TextEncoder().encode(toJson({ call, nowMs: Math.floor(Date.now()), ...fields }));
   const message = new Uint8Array(4 + header.length + (raw?.length ?? 0));
   new DataView(message.buffer).setUint32(0, header.length, true);
   message.set(header, 4);

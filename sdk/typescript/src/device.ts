@@ -11,10 +11,11 @@ import { DeviceResolver } from "./device-resolver.js";
 import { AnchorholdError, anchorOf } from "./error.js";
 import type { AnyFrame } from "./frames.js";
 import { type Hosted, storeExtendedMap } from "./host.js";
+import { toJson } from "./json.js";
 import type { XrPose } from "./poses.js";
 import type { Resolver, ResolverQuery } from "./resolver.js";
 import { withoutEmptyConditions } from "./strict-filters.js";
-import { type CallOptions, finiteNumbers, type Init, newRequestId, sleep } from "./transport.js";
+import { type CallOptions, type Init, newRequestId, sleep } from "./transport.js";
 
 /**
  * - `follow`: a node finds an anchor in JPEG frames. The device then downloads its map, and follows it.
@@ -218,7 +219,7 @@ export class Device {
   /** Creates `anchor` with a built map, at the pose of `built.anchor` if that is set. Repeat it until it succeeds: that creates one anchor. */
   async hostMap(built: BuiltMap, anchor: Init<Anchor>, options: CallOptions = {}): Promise<Hosted> {
     const earlier = (built.anchorRequestId ?? built.requestId) === built.requestId ? built.anchor : undefined;
-    const kept = earlier ?? (JSON.parse(JSON.stringify(anchor, finiteNumbers)) as Init<Anchor>);
+    const kept = earlier ?? (JSON.parse(toJson(anchor)) as Init<Anchor>);
     // Unlike an assignment, this does not throw if the app has frozen the object.
     Reflect.set(built, "anchor", kept);
     Reflect.set(built, "anchorRequestId", built.requestId);

@@ -2,29 +2,44 @@
 
 /** The fields of a request that hold a filter. Nodes take the protos' names too. */
 const FILTER_FIELDS = ["filter", "linkedFilter", "linked_filter"];
+const TAGS_ANY = ["tagsAny", "tags_any"];
 
-/** Throws a `TypeError` that names the first such condition. A field that is `undefined` is no condition. */
+/** Throws a `TypeError` that names the first such condition. */
 export function checkFilters(request: object): void {
   for (const name of FILTER_FIELDS) {
-    const filter = (request as Record<string, object | undefined>)[name];
-    for (const [field, value] of Object.entries(filter ?? {})) checkCondition(`${name}.${field}`, value);
+    for (const [field, value] of entriesOf(name, (request as Record<string, unknown>)[name] ?? {})) {
+      if (isDropped(field, value)) {
+        const what = value === undefined || value === null ? String(value) : "empty";
+        throw new TypeError(`${name}.${field} must not be ${what}: it would match every anchor. Leave out a condition that you do not want`);
+      }
+      // A node refuses a number or a boolean.
+      if (!["string", "number", "boolean"].includes(typeof value)) checkItems(`${name}.${field}`, value);
+    }
   }
 }
 
-function checkCondition(path: string, value: unknown): void {
-  if (value === "" || value === null) {
-    throw new TypeError(`${path} must not be ${value === "" ? "empty" : "null"}: it would match every anchor`);
-  }
-  if (typeof value !== "object") return;
-  // JSON has none of the entries of a `Map`, a `Set` or `URLSearchParams`.
-  if (!Array.isArray(value) && Symbol.iterator in value) throw new TypeError(`${path} must be a plain object or an array`);
-  for (const [key, item] of Object.entries(value)) {
-    if (typeof item !== "string") throw new TypeError(`${path}.${key} must be a string, not ${item === null ? "null" : typeof item}`);
+/** An empty `tagsAll` or `properties` means what it says: every anchor has all of none. */
+function isDropped(field: string, value: unknown): boolean {
+  if (Array.isArray(value)) return value.length === 0 && TAGS_ANY.includes(field);
+  return value === undefined || value === null || value === "";
+}
+
+function checkItems(path: string, items: unknown): void {
+  for (const [key, item] of entriesOf(path, items)) {
+    if (typeof item === "string") continue;
+    throw new TypeError(`${path}.${key} must be a string, not ${item === null ? "null" : typeof item}. Leave out a condition that you do not want`);
   }
 }
 
-/** For the requests of the device's module, which writes an unset `creator` or `linkedTo` as empty text. */
+/** JSON has nothing of a `Map`, a `Set`, `URLSearchParams`, a promise or a function. */
+function entriesOf(path: string, value: unknown): [string, unknown][] {
+  const isPlain = Object.prototype.toString.call(value) === "[object Object]" && !(Symbol.iterator in (value as object));
+  if (isPlain || Array.isArray(value)) return Object.entries(value as object);
+  throw new TypeError(`${path} must be a plain object, an array or a string`);
+}
+
+/** For the requests of the device's module, which writes unset conditions as empty ones. */
 export function withoutEmptyConditions(request: object): object {
   const { filter } = request as { filter?: object };
-  return filter ? { ...request, filter: Object.fromEntries(Object.entries(filter).filter(([, value]) => value !== "")) } : request;
+  return filter ? { ...request, filter: Object.fromEntries(Object.entries(filter).filter(([field, value]) => !isDropped(field, value))) } : request;
 }

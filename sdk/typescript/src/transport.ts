@@ -6,6 +6,7 @@ import { Credential, noToken } from "./credential.js";
 import { AnchorholdError, errorOf, unanswered } from "./error.js";
 import { type HedgePlan, Hedging } from "./hedge.js";
 import type { JpegEncoder } from "./jpeg.js";
+import { toJson } from "./json.js";
 import { sleep } from "./sleep.js";
 import { checkFilters } from "./strict-filters.js";
 
@@ -33,9 +34,8 @@ export interface ClientOptions {
   /** Encodes frames. By default `OffscreenCanvas` does. Node.js has none, and sends pixels without this. */
   encodeJpeg?: JpegEncoder | undefined;
   /**
-   * Refuses with a `TypeError` a filter that has an `undefined` property, or an empty or `null` field such as `creator` or `expression`.
-   * Set it: by default such a condition is dropped, so a backend that lacks a parameter lists every user's anchors.
-   * A filter's own fields may still be `undefined`.
+   * By default true: a `TypeError` refuses a filter with a field or a property that is `undefined` or `null`, with empty text in a field
+   * such as `creator`, or with an empty `tagsAny`. With false such a condition is dropped, so a missing parameter matches every anchor.
    */
   strictFilters?: boolean | undefined;
 }
@@ -103,7 +103,11 @@ function baseUrl(endpoint: string, index: number): string {
 
 async function gzip(bytes: Uint8Array<ArrayBuffer>): Promise<Uint8Array<ArrayBuffer> | undefined> {
   if (typeof CompressionStream !== "function") return undefined;
-  return new Uint8Array(await new Response(new Blob([bytes]).stream().pipeThrough(new CompressionStream("gzip"))).arrayBuffer());
+  // Not through a `Response`: see `http1Options`.
+  const reader = new Blob([bytes]).stream().pipeThrough(new CompressionStream("gzip")).getReader();
+  const chunks: BlobPart[] = [];
+  for (let next = await reader.read(); !next.done; next = await reader.read()) chunks.push(next.value);
+  return new Uint8Array(await new Blob(chunks).arrayBuffer());
 }
 
 /** What `fetch` uses of a dispatcher of undici, the HTTP client of Node.js. */
@@ -120,15 +124,24 @@ function globalDispatcher(version: 1 | 2): Dispatcher | undefined {
 /**
  * Keeps the `fetch` of Node.js on HTTP/1.1. Since version 26 (undici 8) it prefers HTTP/2, where the copies of a request share a frozen
  * connection, and where aborting them can crash the process. Requests still go to the dispatcher that `fetch` would choose.
+ *
+ * Nothing here may read the global `Response`. That loads the undici of Node.js, which replaces an app's dispatcher of undici 5 or 6.
  */
 function http1Options(): { dispatcher?: Dispatcher } {
-  // Node.js sets the symbols when `Response` is first read.
-  const [current, legacy] = typeof Response === "function" ? [globalDispatcher(2), globalDispatcher(1)] : [];
-  if (!current || !legacy) return {};
-  // An app may have installed the `fetch` of another undici, so only the handler shows which version calls.
-  const dispatch = (options: object, handler: object): unknown =>
-    "onRequestStart" in handler ? current.dispatch({ ...options, allowH2: false }, handler) : legacy.dispatch(options, handler);
-  return { dispatcher: { dispatch, isMockActive: current.isMockActive === true || legacy.isMockActive } };
+  const { process } = globalThis as { process?: { versions?: { undici?: string } } };
+  if (!globalDispatcher(2) && !(parseInt(process?.versions?.undici ?? "") >= 8)) return {};
+  // The first `fetch` sets the symbols, so they are read only when it asks.
+  const dispatcher: Dispatcher = {
+    dispatch(options, handler) {
+      // An app may have installed the `fetch` of another undici, so only the handler shows which version calls.
+      const current = "onRequestStart" in handler ? globalDispatcher(2) : undefined;
+      return current ? current.dispatch({ ...options, allowH2: false }, handler) : globalDispatcher(1)?.dispatch(options, handler);
+    },
+    get isMockActive() {
+      return globalDispatcher(2)?.isMockActive === true || globalDispatcher(1)?.isMockActive;
+    },
+  };
+  return { dispatcher };
 }
 
 function buildsMap(method: keyof Methods): boolean {
@@ -188,9 +201,9 @@ export class Transport {
     return this.#options.timeoutMs;
   }
 
-  /** Throws what `strictFilters` refuses, if that is set. */
+  /** Throws what `strictFilters` refuses, unless that is false. */
   checkFilters(request: object): void {
-    if (this.#options.strictFilters) checkFilters(request);
+    if (this.#options.strictFilters ?? true) checkFilters(request);
   }
 
   async unary(method: keyof Methods, request: object, options: CallOptions): Promise<unknown> {
@@ -198,7 +211,7 @@ export class Transport {
     const effect = METHODS[method][1];
     const given = (request as { requestId?: string }).requestId;
     const requestId = effect === "write" ? (given === undefined || given === "" ? newRequestId() : given) : undefined;
-    const body = new TextEncoder().encode(JSON.stringify({ ...request, requestId }, finiteNumbers));
+    const body = new TextEncoder().encode(toJson({ ...request, requestId }));
     const packed = body.length > GZIP_ABOVE_BYTES ? await gzip(body) : undefined;
     const headers = { "content-type": "application/json", ...(packed && { "content-encoding": "gzip" }) };
     const bytes = (packed ?? body).length;
@@ -354,12 +367,6 @@ interface Target {
   tried: Attempts;
   signal: AbortSignal | undefined;
   isStream: boolean;
-}
-
-/** `JSON.stringify` writes NaN as null, which a node would read as 0. */
-export function finiteNumbers(key: string, value: unknown): unknown {
-  if (typeof value === "number" && !Number.isFinite(value)) throw new RangeError(`${key} must be finite, not ${value}`);
-  return value;
 }
 
 /** Waits for a promise that other calls share. */

@@ -180,6 +180,34 @@ test("shrinking averages areas and scales the intrinsics", () => {
   assert.equal(shrink(frame), frame);
 });
 
+test("a missing coordinate and an invalid date are refused by name", async (t) => {
+  const { client, requests } = await scripted(t, [ANCHOR]);
+  const [geo, local] = [{ latitudeDeg: 46.5, longitudeDeg: 6.6, heightM: 400 }, { space: 7, xM: 1, yM: 2, zM: 3 }];
+  const cases = [
+    ["anchor.pose.geo", geo, (it) => client.createAnchor({ pose: { geo: it } })],
+    ["anchor.pose.geo", { latitude_deg: 1, height_m: 2 }, (it) => client.updateAnchor({ pose: { geo: it } })],
+    ["anchors.1.pose.local", local, (it) => client.call("BatchCreateAnchors", { anchors: [{ pose: { local } }, { pose: { local: it } }] })],
+    ["anchor.pose.geo.orientation", ORIGIN.orientation, (it) => client.createAnchor({ pose: { geo: { ...geo, orientation: it } } })],
+    ["anchor.links.0", { xM: 1 }, (it) => client.createAnchor({ links: [it] })],
+    ["nearPoint.geo", geo, (it) => client.locate({ nearPoint: { geo: it } })],
+    ["region.localBox.max", local, (it) => client.countAnchors({ region: { localBox: { min: local, max: it } } })],
+    ["region.geoRectangle", { southDeg: 1, westDeg: 2, northDeg: 3, eastDeg: 4 }, (it) => client.watch({ region: { geoRectangle: it } }).next()],
+    ["position.geo", { latitudeDeg: 1 }, (it) => client.resolver({ position: { geo: it } }).add(frameAt(0))],
+  ];
+  for (const [path, point, call] of cases) {
+    for (const [key, value] of Object.keys(point).flatMap((it) => [[it, undefined], [it, null]])) {
+      await assert.rejects(call({ ...point, [key]: value }), new RegExp(`^TypeError: ${path}.${key} must be a number, not ${value}`));
+    }
+  }
+  await assert.rejects(client.createAnchor({ pose: { geo }, expireTime: new Date(NaN) }), /^RangeError: anchor.expireTime must be a valid date/);
+  assert.deepEqual(requests, []);
+
+  await client.createAnchor({ pose: { local: { space: 7 }, geo: undefined }, properties: { x: undefined }, quality: null, expireTime: new Date(0) });
+  await client.call("ListAnchors", { space: undefined, region: { geoRectangle: { northDeg: 1, heightMMin: undefined } } });
+  assert.deepEqual(requests[0].body.anchor, { pose: { local: { space: 7 } }, properties: {}, quality: null, expireTime: "1970-01-01T00:00:00.000Z" });
+  assert.deepEqual(requests[1].body, { region: { geoRectangle: { northDeg: 1 } } });
+});
+
 test("bad arguments are refused before anything is sent", async (t) => {
   const { client, requests } = await scripted(t, [ANCHOR]);
   await assert.rejects(client.createAnchor({ pose: { geo: { latitudeDeg: NaN } } }), /latitudeDeg must be finite/);

@@ -37,5 +37,5 @@ export async function scripted(t, script, options = {}) {
     server.closeAllConnections();
   });
   const endpoints = `http://127.0.0.1:${server.address().port}`;
-  return { requests, client: new Client({ endpoints, token: "secret", timeoutMs: 300_000, ...options }) };
+  return { endpoints, requests, client: new Client({ endpoints, token: "secret", timeoutMs: 300_000, ...options }) };
 }

@@ -9,11 +9,22 @@ const REFUSED = [
   [{ properties: { site: "A", city: null } }, "properties.city must be a string, not null"],
   [{ properties: new Map([["city", "Bern"]]) }, "properties must be a plain object"],
   [{ tagsAll: ["a", undefined] }, "tagsAll.1 must be a string"],
+  [{ properties: Promise.resolve({ city: "Bern" }) }, "properties must be a plain object"],
+  [{ properties: undefined }, "properties must not be undefined"],
+  [{ tagsAll: undefined }, "tagsAll must not be undefined"],
+  [{ tagsAny: undefined }, "tagsAny must not be undefined"],
+  [{ tagsAny: [] }, "tagsAny must not be empty"],
+  [{ tags_any: [] }, "tags_any must not be empty"],
+  [{ creator: () => "ann" }, "creator must be a plain object, an array or a string"],
+  [{ creator: undefined }, "creator must not be undefined.*Leave out"],
+  [{ expression: undefined }, "expression must not be undefined"],
+  [{ linkedTo: undefined }, "linkedTo must not be undefined"],
   [{ creator: "" }, "creator must not be empty"],
   [{ creator: null }, "creator must not be null"],
   [{ expression: "" }, "expression must not be empty"],
   [{ linkedTo: "" }, "linkedTo must not be empty"],
   [{ featureMapFormat: "" }, "featureMapFormat must not be empty"],
+  [new URLSearchParams("creator=ann"), "must be a plain object"],
 ];
 
 /** A device whose module answers a download with these steps, and then ends it. */
@@ -23,8 +34,8 @@ function deviceOf(client, ...steps) {
   return Object.assign(device, { call: async () => steps.shift() ?? done, sync: async () => undefined, save: async () => undefined });
 }
 
-test("with strictFilters, every call refuses a condition that would be dropped, and sends nothing", async (t) => {
-  const { client, requests } = await scripted(t, [EMPTY], { strictFilters: true });
+test("every call refuses a condition that would be dropped, and sends nothing", async (t) => {
+  const { client, requests } = await scripted(t, [EMPTY]);
   const device = deviceOf(client);
   const rejecting = [
     (query) => client.listAnchors(query).next(),
@@ -48,23 +59,23 @@ test("with strictFilters, every call refuses a condition that would be dropped, 
   assert.deepEqual(requests, []);
 });
 
-test("with strictFilters, a filter's own fields may be undefined, and a property may be empty", async (t) => {
+test("a filter may be undefined, and a property, the properties and tagsAll may be empty", async (t) => {
   const { client, requests } = await scripted(t, [EMPTY], { strictFilters: true });
-  await client.countAnchors({ filter: undefined });
-  await client.countAnchors({ filter: { creator: undefined, expression: undefined, properties: { note: "" }, tagsAny: [] } });
-  assert.deepEqual(requests.map((it) => it.body.filter), [undefined, { properties: { note: "" }, tagsAny: [] }]);
+  const filters = [undefined, {}, { properties: { note: "" }, tagsAny: ["a"] }, { properties: {}, tagsAll: [] }];
+  for (const filter of filters) await client.countAnchors({ filter });
+  assert.deepEqual(requests.map((it) => it.body.filter), filters);
 });
 
 test("with strictFilters, a device still sends its module's requests", async (t) => {
   const { client, requests } = await scripted(t, [EMPTY], { strictFilters: true });
-  const filter = { properties: {}, tagsAll: ["notes"], tagsAny: [], linkedTo: "a" };
-  const device = deviceOf(client, { method: "AnchorService/ListAnchors", request: { filter: { ...filter, creator: "" } } });
+  const filter = { properties: {}, tagsAll: ["notes"], linkedTo: "a" };
+  const device = deviceOf(client, { method: "AnchorService/ListAnchors", request: { filter: { ...filter, tagsAny: [], creator: "" } } });
   await device.download({ anchors: { ids: ["a"] } });
   assert.deepEqual(requests.map((it) => it.body), [{ filter }]);
 });
 
-test("by default, an undefined property is an optional condition", async (t) => {
-  const { client, requests } = await scripted(t, [EMPTY]);
+test("without strictFilters, an undefined property is an optional condition", async (t) => {
+  const { client, requests } = await scripted(t, [EMPTY], { strictFilters: false });
   await client.countAnchors({ filter: { properties: { city: undefined }, creator: "", expression: "" } });
   assert.deepEqual(requests[0].body.filter, { properties: {}, creator: "", expression: "" });
 });

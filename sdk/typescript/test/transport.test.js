@@ -1,7 +1,9 @@
 // Errors of the token function, and connections that go silent.
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { test } from "node:test";
+import { promisify } from "node:util";
 import { Hedging } from "../dist/hedge.js";
 import { AnchorholdError, Device } from "../dist/index.js";
 import { ANCHOR, BROKEN, fail, scripted } from "./scripted.js";
@@ -82,6 +84,37 @@ test("calls work beside the global dispatcher of undici 5 or 6, which refuses th
     },
   };
   assert.equal((await client.getAnchor("a")).id, "a");
+});
+
+/** What a script prints in a process that has not loaded the undici of Node.js yet. */
+async function inNewProcess(script) {
+  const head = `import { Client } from ${JSON.stringify(new URL("../dist/index.js", import.meta.url))};`;
+  return (await promisify(execFile)(process.execPath, ["--input-type=module", "--eval", head + script])).stdout.trim();
+}
+
+test("an app with the fetch of undici 5 or 6 keeps its global dispatcher, and calls go through it", async () => {
+  const printed = await inNewProcess(`
+    const [symbol, encodings] = [Symbol.for("undici.globalDispatcher.1"), []];
+    const own = globalThis[symbol] = { dispatch: ({ headers }) => encodings.push(headers["content-encoding"] ?? "plain") };
+    globalThis.fetch = async (url, { headers, dispatcher = globalThis[symbol] }) => {
+      dispatcher.dispatch({ headers }, { onConnect() {} });
+      return { ok: true, headers: new Map(), json: async () => ({ anchor: {} }) };
+    };
+    const client = new Client({ endpoints: "http://127.0.0.1", token: "secret", retry: false });
+    for (const length of [1, 100_000]) await client.createAnchor({ alias: "a".repeat(length) });
+    console.log(String(globalThis[symbol] === own), ...encodings);`);
+  assert.equal(printed, "true plain gzip");
+});
+
+test("the first request of a process does not allow HTTP/2 either", async (t) => {
+  const { endpoints } = await scripted(t, [ANCHOR]);
+  const printed = await inNewProcess(`
+    const builtIn = fetch;
+    let hasDispatcher;
+    globalThis.fetch = (url, options) => (hasDispatcher = "dispatcher" in options, builtIn(url, options));
+    const { id } = await new Client({ endpoints: "${endpoints}", token: "secret", retry: false, timeoutMs: 300_000 }).getAnchor("a");
+    console.log(id, String(hasDispatcher));`);
+  assert.equal(printed, `a ${parseInt(process.versions.node) >= 26}`);
 });
 
 test("a token function's error keeps its reason", async (t) => {

@@ -1,5 +1,6 @@
 """The values that calls take and return. Lengths are in meters, angles in degrees."""
 
+import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
@@ -114,6 +115,18 @@ class Box:
 Region: TypeAlias = Circle | Sphere | Rectangle | Box
 
 
+class Unset(enum.Enum):
+    """The default of a filter's fields. It is not `None`, which a missing value often is."""
+
+    UNSET = enum.auto()
+
+    def __bool__(self) -> Literal[False]:
+        return False
+
+    def __repr__(self) -> str:
+        return "UNSET"
+
+
 @dataclass(frozen=True, kw_only=True)
 class Filter:
     """Anchors that have all of `properties`, all of `tags_all` and at least one of `tags_any`.
@@ -122,14 +135,17 @@ class Filter:
     that have a link to it. With `expression`, only those for which it is true, such as
     `properties.priority > 3 AND NOT tags:"done"`. Put users' text into the other fields, which
     need no quoting.
+
+    Leave out a condition that you do not want. A call refuses a field that is `None` or empty
+    text, and an empty `tags_any`, because they would match every anchor.
     """
 
-    properties: Mapping[str, str] | None = None
+    properties: Mapping[str, str] | Unset = Unset.UNSET
     tags_all: Sequence[str] = ()
-    tags_any: Sequence[str] = ()
-    creator: str | None = None
-    linked_to: "AnchorRef | None" = None
-    expression: str | None = None
+    tags_any: Sequence[str] | Unset = Unset.UNSET
+    creator: str | Unset = Unset.UNSET
+    linked_to: "AnchorRef | Unset" = Unset.UNSET
+    expression: str | Unset = Unset.UNSET
 
 
 @dataclass(frozen=True)

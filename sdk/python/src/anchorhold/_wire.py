@@ -31,6 +31,7 @@ from anchorhold._types import (
     Region,
     Space,
     Sphere,
+    Unset,
 )
 from anchorhold.v1 import anchor_pb2 as pb
 from anchorhold.v1 import locate_service_pb2 as locate_pb
@@ -140,16 +141,29 @@ def anchor_filter(value: Filter | None) -> pb.Filter | None:
     if value is None:
         return None
     _check.instance("filter", value, Filter)
-    for name in "creator", "linked_to", "expression":
-        if getattr(value, name) == "":
-            raise ValueError(f"a filter's {name} must not be empty: it would match every anchor")
-    return pb.Filter(
-        properties=_check.properties(value.properties),
-        tags_all=_check.texts("tags_all", value.tags_all),
-        tags_any=_check.texts("tags_any", value.tags_any),
-        creator=_check.optional_text("creator", value.creator),
-        linked_to="" if value.linked_to is None else anchor_id(value.linked_to),
-        expression=_check.optional_text("expression", value.expression),
+    fields: dict[str, Any] = {}
+    for name in Filter.__dataclass_fields__:
+        given = getattr(value, name)
+        if isinstance(given, Unset):
+            continue
+        if given is None:
+            raise _dropped_condition(name, "None")
+        if name == "properties":
+            fields[name] = _check.properties(given)
+        elif name in ("tags_all", "tags_any"):
+            fields[name] = _check.texts(name, given)
+        else:
+            fields[name] = anchor_id(given) if name == "linked_to" else _check.text(name, given)
+        # Every anchor does have all of no tags or properties.
+        if not fields[name] and name not in ("properties", "tags_all"):
+            raise _dropped_condition(name, "empty")
+    return pb.Filter(**fields)
+
+
+def _dropped_condition(name: str, what: str) -> ValueError:
+    return ValueError(
+        f"a filter's {name} must not be {what}: it would match every anchor. "
+        "Leave out a condition that you do not want"
     )
 
 

@@ -182,7 +182,12 @@ fn csharp_property(field: &FieldDescriptor) -> String {
     let (text, key) = (csharp_doc(8, &field_comment(field)), field.json_name());
     let name = pascal_case(field.name());
     let attributes = format!("[Preserve, JsonProperty(\"{key}\")]");
-    format!("{text}{attributes} public {kind}{nullable} {name} {{ get; set; }}{initial}\n")
+    let property = format!("{text}{attributes} public {kind}{nullable} {name}");
+    if field.parent_message().name() != "Filter" {
+        return format!("{property} {{ get; set; }}{initial}\n");
+    }
+    let setter = format!("set => {key} = Condition.Checked(value, nameof({name}));");
+    format!("{property} {{ get => {key}; {setter} }}\n        private {kind} {key}{initial}\n")
 }
 
 fn csharp_type(kind: &Kind) -> String {
