@@ -69,6 +69,8 @@ async fn a_filter_that_may_mean_something_else_is_refused() {
         ("--property=status=open AND site=A", "use --where"),
         ("--any-tag=a,b", "repeat --any-tag"),
         ("--tag=a,b", "repeat --tag"),
+        ("--creator=", "a value is required"),
+        ("--linked-to=", "36 characters"),
         ("--where=alias != 'keep-*'", "* is not a wildcard"),
         ("--where=NOT alias:'keep%'", "% is not a wildcard"),
         ("--where=create_time < '2127-01-08T18:47:38'", "has no offset"),
