@@ -21,6 +21,9 @@ use crate::regions::terminal::Terminal;
 const FAILED: i32 = 1;
 const NOT_FOUND: i32 = 4;
 const CONFLICT: i32 = 5;
+const UNAVAILABLE: i32 = 6;
+/// What a revocation says while a node is down.
+const UNCONFIRMED: &str = "the change is stored, but not confirmed";
 
 /// Starts a cluster with the account `my-app`.
 async fn start(topology: Topology, shards: u32) -> Terminal {
@@ -246,10 +249,10 @@ async fn check_runbook(nodes_per_zone: u32) {
     let survivor = disaster.node(false).0;
     terminal.cluster().kill_node(&survivor).unwrap();
     let late = create(&client, "late").await;
-    terminal.eventually("subject erase ann --yes").await;
+    terminal.eventually_fails("subject erase ann --yes", UNAVAILABLE, UNCONFIRMED).await;
     // Of six nodes, a survivor may hold the catalog and keep the revocation.
     if !has_missing {
-        terminal.stdout(&format!("account key revoke my-app {}", key.id));
+        terminal.fails(&format!("account key revoke my-app {}", key.id), UNAVAILABLE, UNCONFIRMED);
     }
     terminal.cluster().kill_nodes(&disaster.names()).unwrap();
     terminal.cluster().start_node(&survivor).unwrap();

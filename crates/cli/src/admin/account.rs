@@ -252,16 +252,32 @@ async fn key(context: &Context, admin: &AdminClient, command: KeyCommand) -> any
                 key_id: key_id.clone(),
                 ..Default::default()
             };
-            admin.revoke_api_key(request).await?;
+            check_revoked(admin, admin.revoke_api_key(request).await).await?;
             let revoked_key_id = Some(key_id.clone());
             KeyView { account, key_id, api_key: None, revoked_key_id }
         }
     };
     output::print(context.output, &view, || view.facts())?;
-    if view.revoked_key_id.is_some() {
-        output::tell_unconfirmed(admin.confirm_access(v1::ConfirmAccessRequest {}).await);
+    if let Some(key_id) = &view.revoked_key_id {
+        // A second rotation would revoke another key.
+        let repeat = format!("`anchorhold account key revoke {} {key_id}`", view.account);
+        output::check_confirmed(admin.confirm_access(v1::ConfirmAccessRequest {}).await, &repeat)?;
     }
     Ok(())
+}
+
+/// Passes on why a revocation failed. One that finds nothing may repeat an unconfirmed one, so it fails as
+/// that did until all nodes have confirmed.
+pub(super) async fn check_revoked<T>(
+    admin: &AdminClient,
+    reply: Result<T, ClientError>,
+) -> anyhow::Result<()> {
+    let Some(error) = reply.err() else { return Ok(()) };
+    if matches!(error.reason(), Some(Reason::ApiKeyNotFound | Reason::IssuerNotFound)) {
+        let confirmed = admin.confirm_access(v1::ConfirmAccessRequest {}).await;
+        output::check_confirmed(confirmed, "this command").with_context(|| error.to_string())?;
+    }
+    Err(error.into())
 }
 
 async fn list_keys(context: &Context, admin: &AdminClient, account: &str) -> anyhow::Result<()> {

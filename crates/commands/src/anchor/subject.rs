@@ -115,8 +115,15 @@ pub(crate) async fn run(args: SubjectArgs) -> anyhow::Result<()> {
             return output::print_data(context.output, &serde_json::json!({"recorded": false}));
         }
     };
-    let blocked_until = block(&context.client().await?, subject, duration).await?;
-    output::print_data(context.output, &Blocked { blocked_until })
+    let client = context.client().await?;
+    let blocked = Blocked { blocked_until: block(&client, subject, duration).await? };
+    output::print_data(context.output, &blocked)?;
+    if blocked.blocked_until.is_some() { check_confirmed(&client).await } else { Ok(()) }
+}
+
+async fn check_confirmed(client: &Client) -> anyhow::Result<()> {
+    let confirmed = client.confirm_access(v1::ConfirmAccessRequest {}).await;
+    Ok(output::check_confirmed(confirmed, "this command")?)
 }
 
 /// Returns when the block ends, if there is one.
@@ -131,9 +138,6 @@ async fn block(
     tell(
         &until.as_ref().map_or("not blocked".to_owned(), |until| format!("blocked until {until}")),
     );
-    if until.is_some() {
-        output::tell_unconfirmed(client.confirm_access(v1::ConfirmAccessRequest {}).await);
-    }
     Ok(until)
 }
 
@@ -169,12 +173,10 @@ async fn erase(context: &Context, args: EraseArgs) -> anyhow::Result<()> {
         }
         outcome => outcome.map_err(anyhow::Error::from),
     };
-    if erased.recorded {
-        output::tell_unconfirmed(client.confirm_access(v1::ConfirmAccessRequest {}).await);
-    }
     tell(&format!("removed {}", counted(erased.removed.anchors_removed, "anchor")));
     output::print_data(context.output, &erased)?;
-    outcome.context(problem)
+    outcome.context(problem)?;
+    check_confirmed(&client).await
 }
 
 async fn erase_and_record(

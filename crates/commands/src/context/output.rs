@@ -13,6 +13,8 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
+use super::exit::{Exit, Failure};
+
 /// The form of results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -97,20 +99,30 @@ pub fn tell(words: &str) {
     drop(writeln!(io::stderr(), "{}", escape_controls(words)));
 }
 
-/// Warns of the nodes that have not confirmed a revocation, a block or an erasure.
-pub fn tell_unconfirmed(response: Result<v1::ConfirmAccessResponse, ClientError>) {
-    match response.map(|response| response.unconfirmed_node_ids) {
-        Ok(nodes) if nodes.is_empty() => {}
+/// Checks that all nodes have a revocation, a block or an erasure. `repeat` names what to run otherwise.
+///
+/// # Errors
+/// [`Exit::Unavailable`] if some have not confirmed it.
+pub fn check_confirmed(
+    response: Result<v1::ConfirmAccessResponse, ClientError>,
+    repeat: &str,
+) -> Result<(), Failure> {
+    let detail = match response.map(|response| response.unconfirmed_node_ids) {
+        Ok(nodes) if nodes.is_empty() => return Ok(()),
         Ok(nodes) => {
             let nodes: Vec<String> = nodes.iter().map(|node| NodeId(*node).to_string()).collect();
-            tell(&format!(
-                "warning: not confirmed by {}; a node that is cut off from the others accepts the \
-                 credential until it is back (see `anchorhold cluster status`)",
-                nodes.join(", ")
-            ));
+            format!(" by {}", nodes.join(", "))
         }
-        Err(error) => tell(&format!("warning: done, but the nodes have not confirmed it: {error}")),
-    }
+        Err(error) => format!(" ({error})"),
+    };
+    let problem = format!(
+        "the change is stored, but not confirmed{detail}; a node that is cut off from the others \
+         accepts the credential until it is back"
+    );
+    let next = format!(
+        "run {repeat} once those nodes are back or removed; see `anchorhold cluster status`"
+    );
+    Err(Failure::new(Exit::Unavailable, problem, next))
 }
 
 /// As [`tell`], for a text whose line breaks are the program's own.

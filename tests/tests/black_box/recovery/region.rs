@@ -6,7 +6,7 @@ use anchorhold_tests::wait::until;
 use serde_json::json;
 
 use super::page::{Runbook, SpareKey};
-use super::{CONFLICT, FAILED, NOT_FOUND, map_of, sdk, start};
+use super::{CONFLICT, FAILED, NOT_FOUND, UNAVAILABLE, UNCONFIRMED, map_of, sdk, start};
 use crate::regions::terminal::Terminal;
 use crate::regions::topology;
 
@@ -92,7 +92,7 @@ async fn lose_north(terminal: &Terminal) -> LostWrites {
     terminal.stdout("region kill south");
     terminal.fails("subject erase bob --yes", CONFLICT, "ERASURE_NOT_COPIED");
     assert_eq!(terminal.stdout("export --creator bob"), "");
-    terminal.stdout(&format!("account key revoke my-app {}", revoked.id));
+    terminal.fails(&format!("account key revoke my-app {}", revoked.id), UNAVAILABLE, UNCONFIRMED);
     terminal.stdout(&format!("anchor put --id {updated} --tag later"));
     terminal.stdout("anchor rm alias:door");
     let [created, new_door, _] = ["--tag mapped", "--alias door", "--creator cyd"].map(create);

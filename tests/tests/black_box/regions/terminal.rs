@@ -115,6 +115,19 @@ impl Terminal {
         .await
     }
 
+    /// Repeats a command until it ends with this code, and says these words on standard error.
+    pub(crate) async fn eventually_fails(&self, line: &str, code: i32, words: &str) {
+        until(line, || async {
+            let ended = self.run(line);
+            if ended.code == Some(code) && ended.stderr.contains(words) {
+                Ok(())
+            } else {
+                Err(ended)
+            }
+        })
+        .await;
+    }
+
     /// Checks that a command ends with this code, and says these words on standard error.
     #[track_caller]
     pub(crate) fn fails(&self, line: &str, code: i32, words: &str) {
