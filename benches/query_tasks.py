@@ -57,7 +57,7 @@ class Api:
         return getattr(messages, f"{method}Response").FromString(response)
 
     def user(self, subject: str) -> "Api":
-        token = self.call("CreateToken", subject=subject, role="ACCESS_ROLE_READER").token
+        token = self.call("CreateToken", subject=subject, search=True).token
         return Api(self.address, token)
 
     def pages(self, method: str, **fields: Any) -> Iterator[Any]:

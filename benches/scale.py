@@ -97,7 +97,8 @@ def hidden(options: argparse.Namespace) -> None:
         timed(cluster, f"import of {options.anchors:,} private notes", "import", str(file), key=key)
         callers = {"a key": key}
         for group in ["percent", "three"]:
-            token = cluster.run("token", "create", "reader", "--group", group, key=key)["token"]
+            flags = "--search", "--group", group
+            token = cluster.run("token", "create", "reader", *flags, key=key)["token"]
             callers[f"a token of the group {group}"] = token
         for name, credential in callers.items():
             before_s = cluster.cpu_s()

@@ -41,7 +41,8 @@ async function token(request: IncomingMessage): Promise<Reply> {
   const user = await userOf(request);
   if (!user) return [400, TEXT, "A name has 1 to 32 letters, digits, spaces, dots or dashes."];
   // The token changes only the anchors that this user has created, and sees no private anchor of another.
-  const { token } = await client.call("CreateToken", { ownSubject: user, lifetime: "3600s" });
+  // The page searches for the places nearby, and downloads their maps to follow them offline.
+  const { token } = await client.call("CreateToken", { ownSubject: user, search: true, maps: true, lifetime: "3600s" });
   return [200, "application/json", JSON.stringify({ token, endpoints })];
 }
 

@@ -126,7 +126,8 @@ class Cases(unittest.TestCase):
         self.each(lambda driver: self.assertEqual(driver("query", space=space), expected))
 
     def test_an_expired_token_is_replaced(self):
-        expired = self.client.create_token("phone", role="contributor", lifetime=1).secret
+        short = self.client.create_token("phone", role="contributor", lifetime=1, search=True)
+        expired = short.secret
         with demo().client(token=expired) as device, self.assertRaises(ah.Unauthenticated):
             for _ in range(600):
                 device.nearest(ah.LatLon(0, 0))
@@ -137,7 +138,8 @@ class Cases(unittest.TestCase):
             driver.connect([expired])
             with self.assertRaisesRegex(Refused, "^CREDENTIAL_EXPIRED"):
                 driver("create", space=space, x=0)
-            driver.connect([expired, self.client.create_token("phone", role="contributor").secret])
+            fresh = self.client.create_token("phone", role="contributor", search=True)
+            driver.connect([expired, fresh.secret])
             id = driver("create", space=space, x=0)
             self.assertEqual(driver("list", space=space, pageSize=9), [id])
 

@@ -69,6 +69,7 @@ class WithDevices(Phone):
         self, driver, mode, folder=None, *, secret=None, failing=(0, 0), budget=32 << 20, **token
     ):
         """Returns the folder of the store."""
+        token = token or {"search": True, "maps": True}
         tokens = [secret or self.client.create_token("ann", own=True, **token).secret]
         driver.connect(tokens, [driver.proxy.url], direct=False)
         folder = folder or self.enterContext(tempfile.TemporaryDirectory())
@@ -228,7 +229,7 @@ class Faults(WithDevices):
         super().setUpClass()
         driver, cls.space = cls.drivers[0], next(SPACES)
         driver.connect(endpoints=[driver.proxy.url], direct=False)
-        cls.expired = cls.client.create_token("ann", lifetime=1).secret
+        cls.expired = cls.client.create_token("ann", lifetime=1, maps=True).secret
         given = {"space": cls.space, "placed": numbers(driver, HOSTING @ ANCHOR)}
         cls.place, cls.other = cls.ids = [
             driver("hostFrames", frames=[frame(driver, it) for it in shots], **given)
@@ -296,7 +297,7 @@ class Faults(WithDevices):
         self.each(case)
 
     def test_what_was_downloaded_survives_a_failure_or_an_end_at_each_store_call(self) -> None:
-        secret = self.client.create_token("ann").secret
+        secret = self.client.create_token("ann", search=True, maps=True).secret
 
         def survives(driver: Driver, before: str, first: int, count: int) -> bool:
             """Returns whether the store has had as many calls as `first`."""
@@ -419,7 +420,7 @@ class Faults(WithDevices):
 
         def case(driver: Driver) -> None:
             subject = f"erased-{driver.name}"
-            secret = self.client.create_token(subject).secret
+            secret = self.client.create_token(subject, search=True, maps=True).secret
             folder = self.open_with_place(driver, "follow", secret)
             walker = Walker(driver, ids=[self.place])
             walker.until_drawn(wall_ahead(), self.place, ANCHOR)
@@ -475,6 +476,8 @@ class Faults(WithDevices):
             id, kept = host(value=kept, x=2, key="private")
             reason, kept = host(value=kept, x=3, key="")
             self.assertEqual(reason, "FIELD_INVALID")
+            reason, kept = host(value=kept, x=3, key="public")
+            self.assertEqual(reason, "REQUEST_ID_REUSED")
             self.assertEqual(host(value=kept, x=4, key="private")[0], id)
             fresh = json.dumps(json.loads(kept) | {"requestId": str(uuid.uuid4())})
             anchors = map(self.client.get_anchor, [id, host(value=fresh, x=5, key="copy")[0]])

@@ -250,7 +250,7 @@ class Network(Phone):
             all_show(True, *self.client.list_anchors(space=space))
 
         # The second token cannot resume the watch of the first.
-        first = self.client.create_token("phone", lifetime=8)
+        first = self.client.create_token("phone", lifetime=8, search=True)
         second = self.client.create_token("phone", scope=space)
         for driver in self.drivers:
             proxies.append(self.connect(driver, tokens=[first.secret, second.secret], timeout_s=2))

@@ -62,6 +62,8 @@ async fn token(owner: &Client, user: u32) -> Result<String, ClientError> {
         own_subject: format!("user-{user}"),
         groups: vec![format!("team-{}", group_of(user))],
         lifetime: Some(TOKEN_LIFETIME),
+        search: true,
+        maps: true,
         ..Default::default()
     };
     Ok(owner.create_token(request).await?.token)

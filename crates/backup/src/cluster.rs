@@ -87,6 +87,7 @@ impl Cluster {
                 after_number,
                 allow_stale: is_stale,
                 cluster_epoch_min: cluster.epoch,
+                keeps_further_issuers: true,
             };
             let page = admin.list_backup_accounts(request).await;
             let page = page.map_err(failed("list the accounts"))?;

@@ -46,10 +46,10 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
     (
         "token create",
         &[
-            ("Let a user read anchors for 15 minutes.", "ann --lifetime 15m"),
+            ("Let a user search for anchors for 15 minutes.", "ann --search --lifetime 15m"),
             (
                 "Let a phone write its own anchors, and read others whose ids it knows.",
-                "phone-17 --own --known-ids",
+                "phone-17 --own",
             ),
         ],
     ),

@@ -73,7 +73,7 @@ pub struct Grant {
     pub own: bool,
     /// Whether a token reaches only the anchors whose ids it knows.
     pub known_ids: bool,
-    /// With `known_ids`: whether it may download their feature maps.
+    /// Whether it may download feature maps.
     pub maps: bool,
     /// A token's subject and groups, which decide the restricted anchors that it sees.
     pub viewer: Option<Arc<Viewer>>,
@@ -102,7 +102,7 @@ impl Grant {
             scope: None,
             own: false,
             known_ids: false,
-            maps: false,
+            maps: true,
             viewer: None,
             groups_claim: None,
             dropped_groups: BTreeSet::new(),
@@ -347,16 +347,21 @@ impl Caller {
         if !self.is_for_known_ids() {
             return Ok(());
         }
-        let message = format!("a token for known ids cannot use {what}");
+        let message = format!(
+            "a token for known ids cannot use {what}: create it, or set its issuer, with `search` \
+             (--search)"
+        );
         Err(Failure::new(Reason::PermissionDenied, message))
     }
 
-    /// Refuses a token for known ids that may not download maps, which `what` hands out.
+    /// Refuses a token that may not download maps, which `what` hands out.
     pub(crate) fn check_may_download(&self, what: &str) -> Result<(), Failure> {
-        if self.grant().is_none_or(|grant| !grant.known_ids || grant.maps) {
+        if self.grant().is_none_or(|grant| grant.maps) {
             return Ok(());
         }
-        let message = format!("a token for known ids cannot use {what} unless it has `--maps`");
+        let message = format!(
+            "this token cannot use {what}: create it, or set its issuer, with `maps` (--maps)"
+        );
         Err(Failure::new(Reason::PermissionDenied, message))
     }
 

@@ -132,7 +132,7 @@ class Calls(unittest.TestCase):
             self.client.session(token=b"damaged").get_anchor(created.pop())
 
     def test_a_token_is_confined_and_refreshed_when_it_expires(self):
-        short = self.client.create_token("phone", lifetime=1)
+        short = self.client.create_token("phone", lifetime=1, search=True)
         fresh = self.client.create_token("phone", role="contributor", scope=5)
         expiring = self.enterContext(self.cluster.client(token=short))
         with self.assertRaises(ah.Unauthenticated) as expired:
@@ -146,7 +146,7 @@ class Calls(unittest.TestCase):
         self.assertRaises(ah.PermissionDenied, device.create_anchor, ah.LocalPose(6, 0, 0))
 
     def test_an_own_token_changes_only_the_anchors_that_it_created(self) -> None:
-        token = self.client.create_token("tablet", own=True)
+        token = self.client.create_token("tablet", own=True, search=True)
         device = self.enterContext(self.cluster.client(token=token))
         other = self.client.create_anchor(ah.LocalPose(12, 0, 0))
         mine = device.create_anchor(ah.LocalPose(12, 1, 0), creator="somebody else")
@@ -154,6 +154,30 @@ class Calls(unittest.TestCase):
         self.assertRaises(ah.PermissionDenied, device.delete_anchor, other)
         device.delete_anchor(mine)
         self.assertEqual([anchor.id for anchor in device.list_anchors(space=12)], [other.id])
+
+    def test_a_token_searches_and_downloads_maps_only_on_request(self) -> None:
+        anchor = self.client.create_anchor(ah.LocalPose(5_701, 0, 0))
+        self.client.set_feature_map(anchor, ah.FeatureMap("other", b"map"))
+        for options, searches, downloads in [
+            ({}, False, False),
+            ({"maps": True}, False, True),
+            ({"search": True}, True, False),
+            ({"search": True, "maps": True}, True, True),
+            ({"scope": 5_701}, True, False),
+            ({"scope": 5_701, "maps": True}, True, True),
+        ]:
+            token = self.client.create_token("bob", **options)
+            with self.subTest(options), self.cluster.client(token=token) as bob:
+                self.assertEqual(bob.get_anchor(anchor).id, anchor.id)
+                for is_allowed, flag, call, argument in [
+                    (searches, "--search", bob.nearest, ah.LocalXY(5_701, 0, 0)),
+                    (downloads, "--maps", bob.get_feature_map, anchor),
+                ]:
+                    if is_allowed:
+                        self.assertTrue(call(argument))
+                    else:
+                        self.assertRaisesRegex(ah.PermissionDenied, flag, call, argument)
+        self.assertRaises(ValueError, self.client.create_token, "bob", known_ids=True, search=True)
 
     def test_a_restricted_anchor_is_seen_by_its_audience_only(self) -> None:
         def device(subject: str, **options) -> ah.Client:

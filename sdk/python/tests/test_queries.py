@@ -108,7 +108,7 @@ class Recipes(unittest.TestCase):
         command("anchor", "map", "build", found.id, *folders)
         client.set_feature_map(unused, client.get_feature_map(found))
         command("export", "anchors.ndjson")
-        os.environ["ANCHORHOLD_API_KEY"] = client.create_token("ann").secret
+        os.environ["ANCHORHOLD_API_KEY"] = client.create_token("ann", search=True).secret
         localize = "localize", "demo/scene/queries/query-1.png"
         command(*localize, "--anchor", found.id)
         self.assertRaises(subprocess.CalledProcessError, command, *localize, "--near=1,2")

@@ -10,7 +10,7 @@ static class Backend
     public static async Task<string> FetchTokenAsync(CancellationToken cancel)
     {
         using var client = new AnchorholdClient(ClientOptions.FromEnvironment());
-        var request = new CreateTokenRequest { OwnSubject = "example-user" };
+        var request = new CreateTokenRequest { OwnSubject = "example-user", Search = true };
         return (await client.CallAsync(Methods.CreateToken, request, cancel: cancel)).Token;
     }
 }

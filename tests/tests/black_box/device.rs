@@ -153,7 +153,13 @@ async fn a_kept_map_is_hosted_once_and_a_block_empties_the_store_and_the_resolve
     let (cluster, folder) = (shared().await, tempfile::tempdir().unwrap());
     let owner = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
     let (subject, role) = ("ann".to_owned(), v1::AccessRole::Contributor.into());
-    let token = v1::CreateTokenRequest { subject: subject.clone(), role, ..Default::default() };
+    let token = v1::CreateTokenRequest {
+        subject: subject.clone(),
+        role,
+        search: true,
+        maps: true,
+        ..Default::default()
+    };
     let client = connect_with(&cluster, owner.create_token(token).await.unwrap().token).await;
     let device = open(&client, DeviceMode::Local, folder.path()).await;
     let mut built = device.build_map(arc(), Axes::OpenCv, Default::default()).await.unwrap();
@@ -163,6 +169,9 @@ async fn a_kept_map_is_hosted_once_and_a_block_empties_the_store_and_the_resolve
     built.anchor = Some(place());
     let moved = v1::Anchor { pose: Some(v1::Pose::on_earth(1.0, 2.0, 0.0)), ..place() };
     assert_eq!(device.host_map(&built, moved).await.unwrap().anchor.id, id);
+    let private = v1::Anchor { audience: vec!["creator".to_owned()], ..place() };
+    let reused = device.host_map(&built, private).await.unwrap_err();
+    assert_eq!(reused.reason(), Some(Reason::RequestIdReused));
     let invalid = v1::Anchor { creator: "x".repeat(10_000), ..place() };
     assert!(device.host_map(&built, invalid).await.is_err(), "the given fields are sent");
     let mut resolver = Resolver::new(&client, query(&id), Axes::OpenCv).with_device(&device);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anchorhold_client::{AdminClient, admin_v1};
+use anchorhold_client::{AdminClient, admin_v1, v1};
 use anchorhold_commands::context::{Context, output};
 use anchorhold_server::report::finding::Code;
 use anyhow::Context as _;
@@ -61,12 +61,23 @@ pub(super) struct SetArgs {
     /// those and no others
     #[arg(long)]
     own: bool,
-    /// Its tokens reach only the anchors whose ids they know, as with `token create --known-ids`
-    #[arg(long)]
+    /// Its tokens reach only the anchors whose ids they know, which is the default for a new issuer. Without
+    /// this, --search and --maps, a trusted issuer keeps what its tokens reach
+    #[arg(long, conflicts_with = "search")]
     known_ids: bool,
-    /// Let its tokens for known ids download their maps, to resolve on the device
-    #[arg(long, requires = "known_ids")]
+    /// Let its tokens search, list, watch and use aliases. They then find every anchor that has no audience
+    #[arg(long)]
+    search: bool,
+    /// Let its tokens download feature maps, to resolve on the device. A map can reveal a room
+    #[arg(long)]
     maps: bool,
+    /// Allow this command to lift a trusted issuer's limit to own anchors or to known ids, also for tokens in use
+    #[arg(long)]
+    widen: bool,
+    /// Put this before each `sub`, such as partner:, to keep its users apart from another issuer's. Required
+    /// for a second URL; an empty prefix shares the users [default: a trusted URL keeps its prefix]
+    #[arg(long, value_name = "PREFIX")]
+    subject_prefix: Option<String>,
     /// Accept tokens that are bound to a key (the claim `cnf`). No proof is checked, so a copied token works
     #[arg(long)]
     allow_bound_tokens: bool,
@@ -96,6 +107,7 @@ struct IssuerView {
     known_ids: bool,
     maps: bool,
     reject_bound_tokens: bool,
+    subject_prefix: String,
     /// In a listing: a line for each node that cannot fetch its keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     fetch_errors: Vec<String>,
@@ -126,6 +138,8 @@ pub(super) async fn run(
                 ..IssuerView::new(it.issuer.unwrap_or_default(), it.own)
             });
             let mut views: Vec<IssuerView> = plain.chain(own).chain(for_known_ids).collect();
+            let further = account.further_issuers.unwrap_or_default().issuers;
+            views.extend(further.into_iter().map(IssuerView::from));
             for failure in super::findings::fetch(admin, Code::IssuerUnavailable).await {
                 let subject = failure.subject.unwrap_or_default();
                 let issuer = (&subject.issuer_url, &subject.issuer_audience);
@@ -145,9 +159,11 @@ pub(super) async fn run(
             let told = format!("account {account} does not accept tokens of {url} for {audience}");
             let request =
                 admin_v1::DeleteIssuerRequest { account, url, audience, ..Default::default() };
-            admin.delete_issuer(request).await?;
+            account::check_revoked(admin, admin.delete_issuer(request).await).await?;
             output::tell(&told);
-            output::print_data(context.output, &removed)
+            output::print_data(context.output, &removed)?;
+            let confirmed = admin.confirm_access(v1::ConfirmAccessRequest {}).await;
+            Ok(output::check_confirmed(confirmed, "this command")?)
         }
     }
 }
@@ -179,26 +195,35 @@ async fn set(context: &Context, admin: &AdminClient, args: SetArgs) -> anyhow::R
             .then_some(args.reject_bound_tokens),
     };
     let account = account::number(admin, &args.id.account).await?;
-    let request = admin_v1::SetIssuerRequest {
-        account,
-        issuer: (!args.own && !args.known_ids).then(|| issuer.clone()),
-        own_issuer: (args.own && !args.known_ids).then(|| issuer.clone()),
-        known_ids_issuer: args.known_ids.then(|| admin_v1::KnownIdsIssuer {
-            issuer: Some(issuer.clone()),
-            own: args.own,
-            maps: args.maps,
-        }),
-        ..Default::default()
-    };
+    let mut request =
+        admin_v1::SetIssuerRequest { account, widen: args.widen, ..Default::default() };
+    let (own, maps, known_ids) =
+        (args.own, args.maps, !args.search && (args.known_ids || args.maps));
+    let asked =
+        IssuerView { known_ids, maps: maps || !known_ids, ..IssuerView::new(issuer.clone(), own) };
+    let issuer = Some(issuer);
+    // Release 0.8.0 knows the other fields, and refuses a request with only `trusted_issuer`.
+    if args.search || args.subject_prefix.is_some() {
+        let has_reach = args.search || known_ids;
+        request.trusted_issuer = Some(admin_v1::TrustedIssuer {
+            issuer,
+            own,
+            search: has_reach.then_some(args.search),
+            maps: has_reach.then_some(maps),
+            subject_prefix: args.subject_prefix,
+        });
+    } else if known_ids {
+        request.known_ids_issuer = Some(admin_v1::KnownIdsIssuer { issuer, own, maps });
+    } else if own {
+        request.own_issuer = issuer;
+    } else {
+        request.issuer = issuer;
+    }
     let reply = admin.set_issuer(request).await?;
     let fetch_error = given(reply.fetch_error);
+    let asked = IssuerView { reject_bound_tokens: reply.reject_bound_tokens, ..asked };
     let trusted = Trusted {
-        issuer: IssuerView {
-            known_ids: args.known_ids,
-            maps: args.maps || !args.known_ids,
-            reject_bound_tokens: reply.reject_bound_tokens,
-            ..IssuerView::new(issuer, args.own)
-        },
+        issuer: reply.trusted_issuer.map_or(asked, IssuerView::from),
         signing_keys: reply.signing_keys,
         fetch_error,
     };
@@ -228,11 +253,13 @@ fn table(issuers: &[IssuerView]) -> String {
             match (issuer.known_ids, issuer.maps) {
                 (true, true) => "known ids and their maps",
                 (true, false) => "known ids",
-                (false, _) => "any anchor",
+                (false, true) => "any anchor and its map",
+                (false, false) => "any anchor",
             }
             .to_owned(),
             if issuer.reject_bound_tokens { "rejected" } else { "accepted without proof" }
                 .to_owned(),
+            issuer.subject_prefix.clone(),
         ]
     });
     let header = [
@@ -245,12 +272,24 @@ fn table(issuers: &[IssuerView]) -> String {
         "GROUPS CLAIM",
         "READS",
         "BOUND TOKENS",
+        "SUBJECT PREFIX",
     ];
     output::table(header, rows)
 }
 
 fn given(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
+}
+
+impl From<admin_v1::TrustedIssuer> for IssuerView {
+    fn from(trusted: admin_v1::TrustedIssuer) -> Self {
+        Self {
+            known_ids: !trusted.search(),
+            maps: trusted.maps(),
+            subject_prefix: trusted.subject_prefix.unwrap_or_default(),
+            ..Self::new(trusted.issuer.unwrap_or_default(), trusted.own)
+        }
+    }
 }
 
 impl IssuerView {
@@ -269,6 +308,7 @@ impl IssuerView {
             known_ids: false,
             maps: true,
             reject_bound_tokens: issuer.reject_bound_tokens.unwrap_or(false),
+            subject_prefix: String::new(),
             fetch_errors: Vec::new(),
         }
     }

@@ -61,12 +61,15 @@ struct CreateArgs {
     /// Restrict the token to this local space
     #[arg(long, value_name = "NUMBER", conflicts_with = "near")]
     space: Option<u32>,
-    /// Restrict the token to the anchors whose ids it knows, and those linked with them: it cannot search,
-    /// watch or use aliases, and downloads maps only with --maps
-    #[arg(long, conflicts_with_all = ["near", "space"])]
+    /// Restrict the token to the anchors whose ids it knows, and those linked with them. This is the default
+    /// without --search, --near and --space
+    #[arg(long, conflicts_with_all = ["near", "space", "search"])]
     known_ids: bool,
-    /// Let a token for known ids download their maps, to resolve on the device. A map can reveal a room
-    #[arg(long, requires = "known_ids")]
+    /// Let the token search, list, watch and use aliases. It then finds every anchor that has no audience
+    #[arg(long)]
+    search: bool,
+    /// Let the token download feature maps, to resolve on the device. A map can reveal a room
+    #[arg(long)]
     maps: bool,
     /// It sees the restricted anchors of this group; may be given several times
     #[arg(long, value_name = "NAME", value_parser = group_name)]
@@ -185,7 +188,9 @@ async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
         v1::token_scope::Kind::Area(v1::Circle { center: Some(center), radius_m })
     });
     let kind = area.or(args.space.map(v1::token_scope::Kind::LocalSpace));
-    let kind = kind.or(args.maps.then_some(v1::token_scope::Kind::KnownIdsWithMaps(true)));
+    // Release 0.8.0 ignores the field `maps`, and takes a missing scope for the whole account.
+    let with_maps = args.maps && !args.search;
+    let kind = kind.or(with_maps.then_some(v1::token_scope::Kind::KnownIdsWithMaps(true)));
     let kind = kind.or(args.known_ids.then_some(v1::token_scope::Kind::KnownIds(true)));
     let (subject, own_subject) =
         if args.own { (String::new(), args.subject) } else { (args.subject, String::new()) };
@@ -196,6 +201,8 @@ async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
         role: args.role.to_wire(),
         lifetime: Some(duration_to_wire(args.lifetime)),
         scope: kind.map(|kind| v1::TokenScope { kind: Some(kind) }),
+        search: args.search,
+        maps: args.maps,
     };
     let reply = context.client().await?.create_token(request).await?;
     let expire_time = reply.expire_time.map(|time| time.to_string());
@@ -252,7 +259,7 @@ impl From<admin_v1::WhoAmIResponse> for Identity {
             space,
             own: reply.own,
             known_ids: known_ids || with_maps,
-            maps: !reply.admin && !known_ids,
+            maps: !reply.admin && !known_ids && reply.maps_denied != Some(true),
             groups: reply.groups,
             groups_claim: given(reply.groups_claim),
             dropped_groups: reply.dropped_groups,
@@ -275,6 +282,7 @@ impl Identity {
         });
         let dropped = (!self.dropped_groups.is_empty())
             .then(|| format!("{:?}: a group's name has 1 to 64 bytes", self.dropped_groups));
+        let maps = if self.maps { "the maps of the anchors that it reaches" } else { "no maps" };
         let facts = [
             ("account", account.map(|(name, number)| format!("{name} ({number})"))),
             ("role", role.map(str::to_owned)),
@@ -286,7 +294,7 @@ impl Identity {
             ("expires", self.expire_time.clone()),
             ("confined to", area.or(self.space.map(|number| format!("local space {number}")))),
             ("reaches", self.known_ids.then(|| "only anchors whose ids it knows".to_owned())),
-            ("downloads", (self.known_ids && self.maps).then(|| "their maps".to_owned())),
+            ("downloads", self.subject.as_ref().map(|_| maps.to_owned())),
             ("groups", groups.or(no_groups)),
             ("dropped groups", dropped),
             ("changes", self.own.then(|| "only its own anchors".to_owned())),

@@ -265,6 +265,8 @@ impl Site {
         };
         let request = v1::CreateTokenRequest {
             own_subject: user.to_owned(),
+            search: true,
+            maps: true,
             lifetime: Some(prost_types::Duration { seconds: TOKEN_LIFETIME_S, nanos: 0 }),
             ..Default::default()
         };

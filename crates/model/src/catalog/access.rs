@@ -79,10 +79,12 @@ pub struct Issuer {
     pub groups_claim: Option<String>,
     /// Whether its tokens reach only the anchors whose ids they know.
     pub known_ids: bool,
-    /// With `known_ids`: whether they may download feature maps.
+    /// Whether they may download feature maps.
     pub maps: bool,
     /// Whether tokens that are bound to a key (`cnf`) are rejected.
     pub reject_bound_tokens: bool,
+    /// Goes before the `sub` claim, so that the users of two issuers have different subjects.
+    pub subject_prefix: String,
 }
 
 /// The last position of an encoded [`Issuer`]. The first two variants have the bytes of the `Option` that
@@ -102,6 +104,17 @@ enum IssuerTail {
     KnownIdsWithMaps(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>),
     /// The last two are `known_ids` and `maps`.
     Bound(bool, Option<AccessRole>, BTreeMap<String, AccessRole>, Option<String>, bool, bool),
+    /// Since data format 10.
+    Full {
+        own: bool,
+        default_role: Option<AccessRole>,
+        role_map: BTreeMap<String, AccessRole>,
+        groups_claim: Option<String>,
+        known_ids: bool,
+        maps: bool,
+        reject_bound_tokens: bool,
+        subject_prefix: String,
+    },
 }
 
 impl Serialize for Issuer {
@@ -119,15 +132,26 @@ impl Serialize for Issuer {
             known_ids,
             maps,
             reject_bound_tokens,
+            subject_prefix,
         } = self;
         let tail = match (*own, *default_role) {
+            (own, default_role) if self.needs_format_10() => IssuerTail::Full {
+                own,
+                default_role,
+                role_map: role_map.clone(),
+                groups_claim: groups_claim.clone(),
+                known_ids: *known_ids,
+                maps: *maps,
+                reject_bound_tokens: *reject_bound_tokens,
+                subject_prefix: subject_prefix.clone(),
+            },
             (own, default_role) if *reject_bound_tokens => IssuerTail::Bound(
                 own,
                 default_role,
                 role_map.clone(),
                 groups_claim.clone(),
                 *known_ids,
-                *maps,
+                *known_ids && *maps,
             ),
             (own, default_role) if *known_ids && *maps => IssuerTail::KnownIdsWithMaps(
                 own,
@@ -156,12 +180,20 @@ impl<'de> Deserialize<'de> for Issuer {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (url, audience, jwks_url, ca_pem, role_claim, tail) =
             Deserialize::deserialize(deserializer)?;
-        let reject_bound_tokens = matches!(tail, IssuerTail::Bound(..));
-        let maps = matches!(tail, IssuerTail::KnownIdsWithMaps(..) | IssuerTail::Bound(.., true));
-        let (mut groups_claim, known_ids) = (
-            None,
-            maps || matches!(tail, IssuerTail::KnownIds(..) | IssuerTail::Bound(.., true, _)),
-        );
+        let (known_ids, maps, reject_bound_tokens) = match tail {
+            IssuerTail::NoDefaultRole
+            | IssuerTail::DefaultRole(_)
+            | IssuerTail::Own(_)
+            | IssuerTail::Mapped { .. }
+            | IssuerTail::Grouped(..) => (false, true, false),
+            IssuerTail::KnownIds(..) => (true, false, false),
+            IssuerTail::KnownIdsWithMaps(..) => (true, true, false),
+            IssuerTail::Bound(.., known_ids, maps) => (known_ids, maps || !known_ids, true),
+            IssuerTail::Full { known_ids, maps, reject_bound_tokens, .. } => {
+                (known_ids, maps, reject_bound_tokens)
+            }
+        };
+        let (mut groups_claim, mut subject_prefix) = (None, String::new());
         let (own, default_role, role_map) = match tail {
             IssuerTail::NoDefaultRole => (false, None, BTreeMap::new()),
             IssuerTail::DefaultRole(role) => (false, Some(role), BTreeMap::new()),
@@ -172,6 +204,17 @@ impl<'de> Deserialize<'de> for Issuer {
             | IssuerTail::KnownIdsWithMaps(own, default_role, role_map, claim)
             | IssuerTail::Bound(own, default_role, role_map, claim, ..) => {
                 groups_claim = claim;
+                (own, default_role, role_map)
+            }
+            IssuerTail::Full {
+                own,
+                default_role,
+                role_map,
+                groups_claim: claim,
+                subject_prefix: prefix,
+                ..
+            } => {
+                (groups_claim, subject_prefix) = (claim, prefix);
                 (own, default_role, role_map)
             }
         };
@@ -188,11 +231,17 @@ impl<'de> Deserialize<'de> for Issuer {
             known_ids,
             maps,
             reject_bound_tokens,
+            subject_prefix,
         })
     }
 }
 
 impl Issuer {
+    /// Whether earlier data formats cannot hold it. They have no prefix, and tokens that search get maps.
+    pub fn needs_format_10(&self) -> bool {
+        !self.subject_prefix.is_empty() || !(self.known_ids || self.maps)
+    }
+
     fn is(&self, url: &str, audience: &str) -> bool {
         self.url == url && self.audience == audience
     }

@@ -56,7 +56,7 @@ pub(crate) struct Rule {
     pub(crate) carries_anchors: bool,
     /// Whether it finds anchors without their ids: a token for known ids is refused.
     pub(crate) discovers: bool,
-    /// Whether it hands out a stored map: a token for known ids needs the right to maps.
+    /// Whether it hands out a stored map: a token needs the right to maps.
     pub(crate) downloads_map: bool,
     /// How many calls it counts for in a subject's rate limit.
     pub(crate) cost: u32,

@@ -97,6 +97,7 @@ pub(super) async fn verify(
         Failure::new(Reason::PermissionDenied, message)
     })?;
     let (groups, dropped_groups) = groups(issuer, &decoded);
+    let subject = subject(&format!("{}{}", issuer.subject_prefix, subject(&claims.sub)?))?;
     let grant = Grant {
         issuer: Some(issuer.url.clone()),
         expire_time: Some(timestamp(claims.exp)?),
@@ -105,7 +106,7 @@ pub(super) async fn verify(
         maps: issuer.maps,
         groups_claim: issuer.groups_claim.clone(),
         dropped_groups,
-        ..Grant::of_key(account, "", role).held_by(subject(&claims.sub)?, groups)
+        ..Grant::of_key(account, "", role).held_by(subject, groups)
     };
     let not_before = timestamp(claims.nbf.unwrap_or(0.0))?.0.saturating_sub(NOT_BEFORE_LEEWAY_MS);
     let signer = Signer::Issuer { set, version: keys.version };
@@ -146,7 +147,9 @@ fn trusting_account<'a>(
 
 pub(super) fn subject(claim: &str) -> Result<Arc<str>, Failure> {
     if claim.is_empty() || SUBJECT_BYTES_MAX < claim.len() {
-        return Err(invalid("the token's `sub` must have 1 to 255 bytes"));
+        return Err(invalid(
+            "the token's `sub` must have 1 to 255 bytes, with its issuer's prefix",
+        ));
     }
     Ok(Arc::from(claim))
 }

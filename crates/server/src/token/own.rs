@@ -48,6 +48,9 @@ struct Claims {
     /// With `known_ids`: whether it may download feature maps.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     maps: bool,
+    /// Without `known_ids`: whether it may not. Since data format 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    no_maps: bool,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     groups: BTreeSet<String>,
 }
@@ -106,7 +109,8 @@ impl SigningKey {
             space,
             own: terms.own,
             known_ids: terms.known_ids,
-            maps: terms.maps,
+            maps: terms.known_ids && terms.maps,
+            no_maps: !terms.known_ids && !terms.maps,
             groups: terms.groups,
         };
         let header = Header { kid: Some(self.key_id.clone()), ..Header::new(Algorithm::EdDSA) };
@@ -148,7 +152,7 @@ pub(super) fn verify(
         scope: scope.transpose().map_err(|_| malformed())?,
         own: claims.own,
         known_ids: claims.known_ids,
-        maps: claims.maps,
+        maps: if claims.known_ids { claims.maps } else { !claims.no_maps },
         ..Grant::of_key(account, key_id, role).held_by(subject(&claims.sub)?, claims.groups)
     };
     let signer = Signer::Key(*public_key);

@@ -108,8 +108,9 @@ fn issuer(claim: &str) -> Issuer {
         role_map: [].into(),
         groups_claim: None,
         known_ids: false,
-        maps: false,
+        maps: true,
         reject_bound_tokens: false,
+        subject_prefix: String::new(),
     }
 }
 

@@ -12,13 +12,23 @@ pub(crate) fn reason(status: Status) -> Reason {
     reason_of(&status).unwrap_or_else(|| panic!("{status:?}"))
 }
 
+/// A token that may search and download maps.
 pub(crate) fn terms(subject: &str, role: AccessRole) -> v1::CreateTokenRequest {
-    v1::CreateTokenRequest { subject: subject.to_owned(), role: role.into(), ..Default::default() }
+    let (subject, role) = (subject.to_owned(), role.into());
+    v1::CreateTokenRequest { subject, role, search: true, maps: true, ..Default::default() }
 }
 
-/// A token that changes only its own anchors.
+/// The same for a token that changes only its own anchors.
 pub(crate) fn own_terms(subject: &str) -> v1::CreateTokenRequest {
-    v1::CreateTokenRequest { own_subject: subject.to_owned(), ..Default::default() }
+    v1::CreateTokenRequest { own_subject: subject.to_owned(), ..terms("", AccessRole::Unspecified) }
+}
+
+/// These terms with only the rights that a scope gives by itself.
+pub(crate) fn only(
+    scope: Option<v1::TokenScope>,
+    terms: v1::CreateTokenRequest,
+) -> v1::CreateTokenRequest {
+    v1::CreateTokenRequest { scope, search: false, maps: false, ..terms }
 }
 
 pub(crate) fn known_ids_with_maps() -> Option<v1::TokenScope> {

@@ -7,7 +7,7 @@ use anchorhold_proto::{Reason, v1};
 use nalgebra::{Isometry3, Vector3};
 
 use crate::cluster::{Cluster, geo};
-use crate::credentials::{area, known_ids, own_terms};
+use crate::credentials::{area, known_ids, only, own_terms};
 use crate::hosting::{Device, frames, resolve_request, session};
 use crate::privacy::{start, texts};
 
@@ -78,7 +78,8 @@ async fn a_result_places_the_anchors_that_are_one_link_away_and_that_the_caller_
         (area(47.0, 8.5, 60.0), vec![&neighbor]),
         (area(47.0, 8.5, 20.0), vec![]),
     ] {
-        let token = cluster.token(&key, v1::CreateTokenRequest { scope, ..own_terms("bob") }).await;
+        let terms = v1::CreateTokenRequest { scope, search: scope.is_none(), ..own_terms("bob") };
+        let token = cluster.token(&key, terms).await;
         expected.sort();
         assert_eq!(Vec::from_iter(placed(&cluster, &token.unwrap(), &wall).await.keys()), expected);
     }
@@ -140,7 +141,7 @@ async fn one_users_many_links_push_out_nobody_and_a_phone_lists_the_rest() {
     let key = cluster.account("app", 1).await;
     let (wall, _) = Device(&cluster, &key).host().await;
     let phone = async |name: &str| {
-        let terms = v1::CreateTokenRequest { scope: known_ids(), ..own_terms(name) };
+        let terms = only(known_ids(), own_terms(name));
         cluster.token(&key, terms).await.unwrap()
     };
     let note = anchor(0.0, vec![link(&wall, &Isometry3::identity())]);

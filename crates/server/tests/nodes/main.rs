@@ -63,6 +63,7 @@ mod subjects;
 mod survey;
 mod switchover;
 mod tokens;
+mod token_defaults;
 mod taking_over;
 mod tls;
 mod watch;

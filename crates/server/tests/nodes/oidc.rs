@@ -1,5 +1,7 @@
 //! An account trusts an issuer that the test runs on loopback, over HTTPS.
 
+mod rights;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -281,7 +283,11 @@ async fn the_own_rule_applies_to_tokens_in_use(
     );
     let listed = cluster.anchors(0, &ann).list_anchors(v1::ListAnchorsRequest::default()).await;
     assert_eq!(listed.map_err(reason).err(), Some(Reason::PermissionDenied));
-    trust(cluster, account, issuer.settings()).await.unwrap();
+    assert_eq!(trust(cluster, account, issuer.settings()).await, Err(Reason::FieldInvalid));
+    assert!(cluster.who(0, &bob).await.unwrap().own);
+    let issuer = Some(issuer.settings());
+    let request = admin_v1::SetIssuerRequest { account, issuer, widen: true, ..Default::default() };
+    cluster.accounts(0).set_issuer(request).await.unwrap();
     assert!(!cluster.who(0, &bob).await.unwrap().own);
 }
 

@@ -22,6 +22,13 @@ async fn backed_up(cluster: &Cluster, node: usize) -> Vec<admin_v1::BackupAccoun
     listed.unwrap().into_inner().accounts.into_iter().map(|it| it.account.unwrap()).collect()
 }
 
+/// Trusts an issuer whose tokens may search and download maps.
+fn searching(account: u32, issuer: admin_v1::Issuer, own: bool) -> admin_v1::SetIssuerRequest {
+    let (issuer, search, maps) = (Some(issuer), Some(true), Some(true));
+    let trusted = admin_v1::TrustedIssuer { issuer, own, search, maps, subject_prefix: None };
+    admin_v1::SetIssuerRequest { account, trusted_issuer: Some(trusted), ..Default::default() }
+}
+
 /// Restores an account without keys that trusts only this issuer.
 async fn restore(cluster: &Cluster, issuer: &admin_v1::Issuer) -> Result<(), Reason> {
     let time = Some(prost_types::Timestamp::date(2020, 1, 1).unwrap());
@@ -86,13 +93,11 @@ async fn the_own_rule_and_role_maps_reach_every_node_and_backup() {
         ..issuer("mapped")
     };
     let map = async |cluster: &Cluster, node: usize| {
-        let issuer = Some(mapped.clone());
-        let request = admin_v1::SetIssuerRequest { account, issuer, ..Default::default() };
+        let request = searching(account, mapped.clone(), false);
         cluster.accounts(node).set_issuer(request).await.map(drop).map_err(reason)
     };
     let trust = async |cluster: &Cluster, node: usize| {
-        let own_issuer = Some(issuer(&node.to_string()));
-        let request = admin_v1::SetIssuerRequest { account, own_issuer, ..Default::default() };
+        let request = searching(account, issuer(&node.to_string()), true);
         cluster.accounts(node).set_issuer(request).await.map(drop).map_err(reason)
     };
 

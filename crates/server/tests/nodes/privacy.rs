@@ -13,7 +13,7 @@ use anchorhold_proto::v1::watch_service_client::WatchServiceClient;
 use anchorhold_proto::{Reason, ReceivedFailure, admin_v1, v1};
 
 use crate::cluster::{ADMIN_KEY, Cluster, eventually, geo, request_id};
-use crate::credentials::{known_ids, known_ids_with_maps, own_terms, reason, terms};
+use crate::credentials::{known_ids, known_ids_with_maps, only, own_terms, reason, terms};
 use crate::{hosting, json, localize};
 
 pub(crate) fn texts(texts: &[&str]) -> Vec<String> {
@@ -160,7 +160,7 @@ async fn a_taken_alias_a_replayed_create_and_an_old_backup_do_not_show_a_restric
 async fn a_token_for_known_ids_finds_nothing_and_pays_for_each_wrong_guess() {
     let mut cluster = Cluster::start(1).await;
     let key = cluster.account("app", 1).await;
-    let phone = v1::CreateTokenRequest { scope: known_ids(), ..own_terms("ann") };
+    let phone = only(known_ids(), own_terms("ann"));
     let phone = cluster.token(&key, phone).await.unwrap();
     assert_eq!(cluster.who(0, &phone).await.unwrap().scope, known_ids());
     let door = v1::Anchor { alias: "door".to_owned(), ..restricted(&[]) };
@@ -191,7 +191,7 @@ async fn a_token_for_known_ids_finds_nothing_and_pays_for_each_wrong_guess() {
 
     // At one call a second, the guesses are not paid for within the test.
     cluster.reload(0, |config| config.limits.subject_calls_per_second = 1).unwrap();
-    let guesser = v1::CreateTokenRequest { scope: known_ids(), ..terms("eve", Reader) };
+    let guesser = only(known_ids(), terms("eve", Reader));
     let mut anchors = cluster.anchors(0, &cluster.token(&key, guesser).await.unwrap());
     cluster
         .anchors(0, &key)
@@ -211,7 +211,7 @@ async fn a_token_for_known_ids_finds_nothing_and_pays_for_each_wrong_guess() {
 async fn a_token_with_maps_gets_those_of_the_known_ids_that_it_sees_and_finds_nothing() {
     let mut cluster = start(1).await;
     let key = cluster.account("app", 1).await;
-    let with_maps = v1::CreateTokenRequest { scope: known_ids_with_maps(), ..own_terms("ann") };
+    let with_maps = only(known_ids_with_maps(), own_terms("ann"));
     let phone = cluster.token(&key, with_maps.clone()).await.unwrap();
     assert_eq!(cluster.who(0, &phone).await.unwrap().scope, known_ids_with_maps());
     let (owner, mut anchors) = (hosting::Device(&cluster, &key), cluster.anchors(0, &phone));

@@ -32,26 +32,36 @@ class TokenCalls:
         own: bool = False,
         groups: Sequence[str] = (),
         known_ids: bool = False,
+        search: bool = False,
         maps: bool = False,
     ) -> Token:
         """Signs a token for a user or device, valid for `lifetime` seconds. Needs an API key.
 
-        `scope` confines it to a circle on Earth, or to the local space with that number.
-        With `own` its anchors get `subject` as their creator, and it may update and delete those
-        and no others; that needs an owner's key. `role` is reader by default, or contributor with
-        `own`. It sees the anchors that are restricted to one of `groups`. With `known_ids`, in
-        place of a scope, it cannot list or search, and reaches only anchors whose ids it knows.
-        `maps` lets such a token download their maps, which a `Device` needs.
+        By default, or with `known_ids`, it reaches only anchors whose ids it knows. `search` lets
+        it also search, list, watch and use aliases. `scope` allows that within a circle on Earth,
+        or the local space with that number, and confines it there. `maps` lets it download
+        feature maps, which a `Device` needs.
+
+        Its anchors get `subject` as their creator. With `own` it may update and delete those and
+        no others; that needs an owner's key. `role` is reader by default, or contributor with
+        `own`. It sees the anchors that are restricted to one of `groups`.
         """
         subject = _check.text("subject", subject)
         if role is None:
             role = "contributor" if own else "reader"
+        search, maps = _check.instance("search", search, bool), _check.instance("maps", maps, bool)
+        if _check.instance("known_ids", known_ids, bool) and search:
+            raise ValueError("pass search or known_ids, not both")
+        # Release 0.8.0 ignores the field `maps`, and takes a missing scope for the whole account.
+        known_ids = known_ids or (maps and not search and scope is None)
         request = token_service_pb2.CreateTokenRequest(
             subject="" if own else subject,
             own_subject=subject if own else "",
             role=_check.choice("role", role, _ROLES),
             scope=_wire.scope(scope, known_ids, maps),
             groups=_check.texts("groups", groups),
+            search=search,
+            maps=maps,
         )
         request.lifetime.FromTimedelta(_check.duration("lifetime", lifetime))
         reply = Call(self._calls.transport).unary(

@@ -196,9 +196,7 @@ def nearest(
 
 
 def scope(value: Circle | int | None, known_ids: bool, maps: bool) -> token_pb.TokenScope | None:
-    if _check.instance("maps", maps, bool) and not known_ids:
-        raise ValueError("maps needs known_ids: any other token may download maps")
-    if _check.instance("known_ids", known_ids, bool):
+    if known_ids:
         if value is not None:
             raise ValueError("pass scope or known_ids, not both")
         if maps:

@@ -14,13 +14,16 @@ async fn an_anchor_stays_restricted_through_files_until_its_creator_is_erased() 
     let token = |flags: &str| {
         format!("--api-key {}", text(&run(&format!("token create --own {flags}"))["token"]))
     };
-    let (ann, bob, cyd) = (token("ann --known-ids"), token("bob --group kin"), token("cyd"));
+    let (ann, bob, cyd) =
+        (token("ann --known-ids"), token("bob --group kin --search"), token("cyd"));
     let shown = run(&format!("token show {bob}"));
     assert_eq!(json!([shown["groups"], shown["known_ids"]]), json!([["kin"], false]));
     let with_maps = token("dan --known-ids --maps");
-    let maps = [&ann, &with_maps, &cyd].map(|it| run(&format!("token show {it}"))["maps"].clone());
-    assert_eq!(maps, [false, true, true]);
-    fails("token create dan --maps", 2, "--known-ids");
+    let maps = [&ann, &with_maps, &cyd, &bob, &token("dan --maps"), &token("dan --search --maps")]
+        .map(|it| run(&format!("token show {it}"))["maps"].clone());
+    assert_eq!(maps, [false, true, false, false, true, true]);
+    fails("token create dan --known-ids --search", 2, "--search");
+    fails(&format!("anchor list {cyd}"), 1, "--search");
     fails(&format!("locate --near 1,2 {ann}"), 1, "PERMISSION_DENIED");
 
     let note = run(&format!("anchor create --lat=1 --lon=2 --audience group:kin {ann}"));

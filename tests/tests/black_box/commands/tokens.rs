@@ -100,7 +100,10 @@ async fn an_issuer_is_trusted_with_a_warning_while_it_is_down() {
         json!([listed[0]["url"], listed[0]["own"], listed[1]])
     };
     assert_eq!(listed(), json!([url, true, null]));
-    shell.json(&words(&format!("account issuer set {issuer} --default-role reader")));
+    let again = format!("account issuer set {issuer} --default-role reader");
+    shell.fails(&words(&again), USAGE, "--widen");
+    assert_eq!(listed(), json!([url, true, null]));
+    shell.json(&words(&format!("{again} --widen")));
     assert_eq!(listed(), json!([url, false, null]));
     for (flag, rejects) in [
         ("", true),
@@ -118,5 +121,33 @@ async fn an_issuer_is_trusted_with_a_warning_while_it_is_down() {
     shell.fails(&words(&format!("{mapped} a=admin")), USAGE, "reader, contributor or owner");
     shell.json(&words(&format!("account issuer remove {issuer}")));
     shell.fails(&words(&format!("account issuer remove {issuer}")), NOT_FOUND, "no issuer");
+    closing.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_issuer_gets_searches_maps_and_a_second_url_only_by_their_flags() {
+    let cluster = shared().await;
+    let account = cluster.account(0).await.unwrap();
+    let (shell, number) = (Shell::new(&cluster, &account), format!("+{}", account.number));
+    // It takes connections and closes them.
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let closing = tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    let line = |rest: &str| {
+        format!("account issuer set {number} --audience app --default-role reader {url}/{rest}")
+    };
+    let rights =
+        |it: &serde_json::Value| json!([it["known_ids"], it["maps"], it["subject_prefix"]]);
+    let set = |rest: &str| rights(&shell.json(&words(&line(rest))));
+    assert_eq!(set("a"), json!([true, false, ""]));
+    assert_eq!(set("a --maps"), json!([true, true, ""]));
+    shell.fails(&words(&line("a --search")), USAGE, "--widen");
+    assert_eq!(set("a --search --maps --widen"), json!([false, true, ""]));
+    assert_eq!(set("a"), json!([false, true, ""]));
+    shell.fails(&words(&line("b")), USAGE, "--subject-prefix");
+    assert_eq!(set("b --search --subject-prefix b:"), json!([false, false, "b:"]));
+    let listed = shell.json(&["account", "issuer", "list", &number]);
+    assert_eq!(rights(&listed[1]), json!([false, false, "b:"]));
+    assert_eq!(set("c --subject-prefix="), json!([true, false, ""]));
     closing.abort();
 }

@@ -96,7 +96,7 @@ fn the_index_links_common_questions_to_their_answers() {
     let index = read(INDEX);
     for (question, answer) in [
         ("Why is my anchor not found?", "TOO_FEW_MATCHES"),
-        ("Which token does a phone get?", "--own --known-ids"),
+        ("Which token does a phone get?", "token create ann --own"),
         ("How many nodes do I need?", "three nodes"),
         ("What do I do when a zone is down?", "No action is needed"),
         ("What do I do when a region is lost?", "#a-paired-region-is-lost"),

@@ -45,8 +45,9 @@ fn issuer(audience: &str) -> AccessChange {
         role_map: [].into(),
         groups_claim: None,
         known_ids: false,
-        maps: false,
+        maps: true,
         reject_bound_tokens: false,
+        subject_prefix: String::new(),
     })
 }
 

@@ -29,8 +29,9 @@ fn rows(number: u32, name: &str) -> (AccountRecord, AccountAccess) {
             role_map: [].into(),
             groups_claim: None,
             known_ids: false,
-            maps: false,
+            maps: true,
             reject_bound_tokens: false,
+            subject_prefix: String::new(),
         }],
     };
     (record, access)

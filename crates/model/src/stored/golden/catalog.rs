@@ -46,8 +46,9 @@ fn issuer() -> Issuer {
         role_map: [].into(),
         groups_claim: None,
         known_ids: false,
-        maps: false,
+        maps: true,
         reject_bound_tokens: false,
+        subject_prefix: String::new(),
     }
 }
 
@@ -401,17 +402,21 @@ fn stored_bytes_of_the_catalog_do_not_change() {
     let issuers = vec![Issuer { groups_claim: Some(text("teams")), ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+groups_claim", &CatalogChange::Access(access));
-    let issuers = vec![Issuer { known_ids: true, ..issuer() }];
+    let issuers = vec![Issuer { known_ids: true, maps: false, ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+known_ids", &CatalogChange::Access(access));
     let issuers = vec![Issuer { known_ids: true, maps: true, ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+maps", &CatalogChange::Access(access));
-    let issuers = vec![Issuer { known_ids: true, reject_bound_tokens: true, ..issuer() }];
+    let issuers =
+        vec![Issuer { known_ids: true, maps: false, reject_bound_tokens: true, ..issuer() }];
     let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
     golden.record("Access+bound", &CatalogChange::Access(access));
     let quota = crate::catalog::Quota { creator_anchors: Some(5), creator_bytes: Some(6), ..QUOTA };
     let record = crate::catalog::QuotaRecord { account: ACCOUNT, quota, revision: 4 };
     golden.record("Quota+creators", &CatalogChange::Quota(record));
+    let issuers = vec![Issuer { maps: false, subject_prefix: text("b:"), ..issuer() }];
+    let access = AccountAccess { issuers, ..AccountAccess::empty(ACCOUNT) };
+    golden.record("Access+subject_prefix", &CatalogChange::Access(access));
     expect_file!["catalog.txt"].assert_eq(&golden.0);
 }

@@ -454,6 +454,7 @@ fn to_wire(catalog: &CatalogState, account: &AccountRecord) -> wire::Account {
         issuers: access.clone().flat_map(|access| issuer::listed(access, false)).collect(),
         own_issuers: access.clone().flat_map(|access| issuer::listed(access, true)).collect(),
         known_ids_issuers: access.flat_map(issuer::listed_for_known_ids).collect(),
+        further_issuers: catalog.access.get(&account.account).and_then(issuer::listed_further),
         number: account.account.0,
         name: account.name.clone(),
         placement_class: class.map(|class| class.name.clone()).unwrap_or_default(),

@@ -542,6 +542,7 @@ fn who(call: &Call) -> wire::WhoAmIResponse {
         own: grant.own,
         groups_claim: grant.groups_claim.unwrap_or_default(),
         dropped_groups: grant.dropped_groups.into_iter().collect(),
+        maps_denied: (!grant.maps).then_some(true),
         ..Default::default()
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::AccountNumber;
 use anchorhold_model::catalog::{AccessChange, AccessRole, AccountAccess, CatalogCommand, Issuer};
 use anchorhold_proto::convert::{access_role_from_wire, access_role_to_wire, request_id_from_wire};
@@ -9,6 +10,7 @@ use anchorhold_proto::{Failure, FieldError, admin_v1 as wire};
 
 use super::catalog;
 use super::cluster::count;
+use super::finalize::require_finalized;
 use crate::api::middleware::Call;
 use crate::token::check_url;
 use crate::token::key_sets::KeySets;
@@ -16,6 +18,8 @@ use crate::token::key_sets::KeySets;
 /// Bytes of a URL, an audience or a claim's name, at most.
 const TEXT_BYTES_MAX: usize = 1_024;
 const CA_BYTES_MAX: usize = 16 << 10;
+/// Half of a creator's bytes.
+const PREFIX_BYTES_MAX: usize = 64;
 /// Values in a role map, and the bytes of each, at most.
 const ROLE_MAP_MAX: usize = 64;
 const ROLE_VALUE_BYTES_MAX: usize = 256;
@@ -25,51 +29,139 @@ pub(super) async fn set(
     request: wire::SetIssuerRequest,
     key_sets: &KeySets,
 ) -> Result<wire::SetIssuerResponse, Failure> {
-    let for_known_ids = request.known_ids_issuer.as_ref().and_then(|it| it.issuer.as_ref());
-    let given = request.issuer.as_ref().or(request.own_issuer.as_ref()).or(for_known_ids);
-    let has_bound_token_rule = given.is_some_and(|it| it.reject_bound_tokens.is_some());
-    let mut issuer = match (request.issuer, request.own_issuer, request.known_ids_issuer) {
-        (Some(issuer), None, None) => from_wire(issuer, false).map_err(|it| it.within("issuer")),
-        (None, Some(issuer), None) => from_wire(issuer, true).map_err(|it| it.within("own_issuer")),
-        (None, None, Some(issuer)) => {
-            known_ids_from_wire(issuer).map_err(|it| it.within("known_ids_issuer"))
-        }
-        (None, None, None) => Err(FieldError::missing("issuer")),
-        _ => Err(FieldError::invalid(
-            "issuer",
-            "set only one of `issuer`, `own_issuer` and `known_ids_issuer`",
-        )),
-    }?;
-    if !has_bound_token_rule {
-        // A trusted issuer keeps its rule, so a script that predates the rule locks nobody out.
-        call.core.catch_up_with_catalog(&call.deadline).await?;
-        let catalog = call.core.catalog();
-        let known = catalog.issuer(&issuer.url, &issuer.audience);
-        issuer.reject_bound_tokens = known.is_none_or(|(_, known)| known.reject_bound_tokens);
+    let (account, request_id, widen) = (request.account, request.request_id.clone(), request.widen);
+    let requested = Requested::from_wire(request)?;
+    call.core.catch_up_with_catalog(&call.deadline).await?;
+    let is_finalized = call.core.host.protocol().has_format(FORMAT_10);
+    let catalog = call.core.catalog();
+    let access = catalog.access.get(&AccountNumber(account));
+    let trusted = access.map_or(&[][..], |access| &access.issuers);
+    if is_finalized {
+        requested.check_prefix(trusted)?;
     }
-    let reject_bound_tokens = issuer.reject_bound_tokens;
+    let issuer = requested.complete(trusted, is_finalized);
+    if is_finalized && !widen {
+        check_limits_stay(&issuer, trusted)?;
+    }
+    if issuer.needs_format_10() {
+        require_finalized(&call.core, FORMAT_10, "A subject prefix")?;
+    }
     let change = AccessChange::SetIssuer(issuer.clone());
-    propose(&call, request.account, &request.request_id, change).await?;
+    propose(&call, account, &request_id, change).await?;
     let catalog = catalog::shown(&call, |catalog| {
         catalog.issuer(&issuer.url, &issuer.audience).is_some_and(|(_, known)| *known == issuer)
     })
     .await;
-    // Only the catalog's settings may replace the cached keys: this may be an old request's retry.
-    let Some((_, issuer)) = catalog.issuer(&issuer.url, &issuer.audience) else {
-        let fetch_error = "this node's catalog does not have the issuer".to_owned();
-        return Ok(wire::SetIssuerResponse { signing_keys: 0, fetch_error, reject_bound_tokens });
-    };
-    let set = key_sets.of(issuer);
-    let Ok(keys) = tokio::time::timeout(call.deadline.remaining() / 2, set.fetch()).await else {
-        let fetch_error = "the issuer did not answer in time".to_owned();
-        return Ok(wire::SetIssuerResponse { signing_keys: 0, fetch_error, reject_bound_tokens });
-    };
-    let fetch_error = keys.error.clone().unwrap_or_default();
-    Ok(wire::SetIssuerResponse {
-        signing_keys: count(keys.len()),
+    let response = |signing_keys, fetch_error| wire::SetIssuerResponse {
+        signing_keys,
         fetch_error,
-        reject_bound_tokens,
-    })
+        reject_bound_tokens: issuer.reject_bound_tokens,
+        trusted_issuer: Some(trusted_to_wire(&issuer)),
+    };
+    // Only the catalog's settings may replace the cached keys: this may be an old request's retry.
+    let Some((_, stored)) = catalog.issuer(&issuer.url, &issuer.audience) else {
+        return Ok(response(0, "this node's catalog does not have the issuer".to_owned()));
+    };
+    let set = key_sets.of(stored);
+    let Ok(keys) = tokio::time::timeout(call.deadline.remaining() / 2, set.fetch()).await else {
+        return Ok(response(0, "the issuer did not answer in time".to_owned()));
+    };
+    Ok(response(count(keys.len()), keys.error.clone().unwrap_or_default()))
+}
+
+/// The issuer of a request, and which of its settings the request states.
+struct Requested {
+    issuer: Issuer,
+    has_bound_token_rule: bool,
+    /// Whether it says if tokens search and download maps.
+    has_reach: bool,
+    has_prefix: bool,
+}
+
+impl Requested {
+    fn from_wire(request: wire::SetIssuerRequest) -> Result<Self, FieldError> {
+        let plain = |issuer, own| wire::TrustedIssuer { issuer, own, ..Default::default() };
+        let wire::SetIssuerRequest { issuer, own_issuer, known_ids_issuer, trusted_issuer, .. } =
+            request;
+        let (field, given) = match (issuer, own_issuer, known_ids_issuer, trusted_issuer) {
+            (issuer @ Some(_), None, None, None) => ("issuer", plain(issuer, false)),
+            (None, issuer @ Some(_), None, None) => ("own_issuer", plain(issuer, true)),
+            (None, None, Some(it), None) => {
+                let given = wire::TrustedIssuer { maps: Some(it.maps), ..plain(it.issuer, it.own) };
+                ("known_ids_issuer.issuer", given)
+            }
+            (None, None, None, Some(given)) => ("trusted_issuer.issuer", given),
+            (None, None, None, None) => return Err(FieldError::missing("issuer")),
+            _ => {
+                let problem = "set only one of `issuer`, `own_issuer`, `known_ids_issuer` and \
+                               `trusted_issuer`";
+                return Err(FieldError::invalid("issuer", problem));
+            }
+        };
+        Ok(Self {
+            has_bound_token_rule: given.issuer.iter().any(|it| it.reject_bound_tokens.is_some()),
+            has_reach: given.search.is_some() || given.maps.is_some(),
+            has_prefix: given.subject_prefix.is_some(),
+            issuer: trusted_from_wire(given, field)?,
+        })
+    }
+
+    /// Refuses a new URL beside another unless the request says whether they share their users: `sub` is
+    /// unique only within an issuer (OpenID Connect Core section 5.7).
+    fn check_prefix(&self, trusted: &[Issuer]) -> Result<(), FieldError> {
+        let is_known = trusted.iter().any(|known| known.url == self.issuer.url);
+        let Some(other) = trusted.first().filter(|_| !is_known && !self.has_prefix) else {
+            return Ok(());
+        };
+        let problem = format!(
+            "must be set, because the account also trusts {}, whose users can have the same \
+             `sub`: give a prefix such as `partner:` (--subject-prefix), or an empty one if the \
+             issuers share their users",
+            other.url
+        );
+        Err(FieldError::invalid("trusted_issuer.subject_prefix", problem))
+    }
+
+    /// Fills in what is not stated from the account's `trusted` issuers, so that a script that predates a
+    /// setting locks nobody out.
+    fn complete(self, trusted: &[Issuer], is_finalized: bool) -> Issuer {
+        let mut issuer = self.issuer;
+        let known = replaced(&issuer, trusted);
+        if !self.has_bound_token_rule {
+            issuer.reject_bound_tokens = known.is_none_or(|known| known.reject_bound_tokens);
+        }
+        let of_url = known.or_else(|| trusted.iter().find(|known| known.url == issuer.url));
+        if let Some(known) = of_url.filter(|_| !self.has_prefix) {
+            issuer.subject_prefix.clone_from(&known.subject_prefix);
+        }
+        if !is_finalized {
+            // As in release 0.8.0, where tokens search by default, and then download maps too.
+            issuer.known_ids &= self.has_reach;
+            issuer.maps |= !issuer.known_ids;
+        } else if let Some(known) = known.filter(|_| !self.has_reach) {
+            (issuer.known_ids, issuer.maps) = (known.known_ids, known.maps);
+        }
+        issuer
+    }
+}
+
+fn replaced<'a>(issuer: &Issuer, trusted: &'a [Issuer]) -> Option<&'a Issuer> {
+    trusted.iter().find(|known| known.url == issuer.url && known.audience == issuer.audience)
+}
+
+/// Refuses settings that give tokens in use the anchors of others.
+fn check_limits_stay(issuer: &Issuer, trusted: &[Issuer]) -> Result<(), FieldError> {
+    let lifted = match replaced(issuer, trusted) {
+        Some(known) if known.own && !issuer.own => {
+            "change the anchors of others; to keep that limit, set `own` (--own) again"
+        }
+        Some(known) if known.known_ids && !issuer.known_ids => {
+            "find the anchors of others; to keep that limit, leave out `search` (--search)"
+        }
+        Some(_) | None => return Ok(()),
+    };
+    let problem = format!("must be set (--widen) to let the issuer's tokens {lifted}");
+    Err(FieldError::invalid("widen", problem))
 }
 
 pub(super) async fn delete(
@@ -99,6 +191,19 @@ pub(super) fn known_ids_from_wire(given: wire::KnownIdsIssuer) -> Result<Issuer,
     let issuer = given.issuer.ok_or_else(|| FieldError::missing("issuer"))?;
     let issuer = from_wire(issuer, given.own).map_err(|error| error.within("issuer"))?;
     Ok(Issuer { known_ids: true, maps: given.maps, ..issuer })
+}
+
+/// Errors name the issuer's own fields below `field`.
+pub(super) fn trusted_from_wire(
+    given: wire::TrustedIssuer,
+    field: &str,
+) -> Result<Issuer, FieldError> {
+    let (known_ids, maps) = (!given.search(), given.maps());
+    let subject_prefix = given.subject_prefix.unwrap_or_default();
+    check_length("trusted_issuer.subject_prefix", &subject_prefix, PREFIX_BYTES_MAX)?;
+    let issuer = given.issuer.ok_or_else(|| FieldError::missing(field))?;
+    let issuer = from_wire(issuer, given.own).map_err(|error| error.within(field))?;
+    Ok(Issuer { known_ids, maps, subject_prefix, ..issuer })
 }
 
 pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, FieldError> {
@@ -158,8 +263,9 @@ pub(super) fn from_wire(issuer: wire::Issuer, own: bool) -> Result<Issuer, Field
         role_map,
         groups_claim,
         known_ids: false,
-        maps: false,
+        maps: true,
         reject_bound_tokens: reject_bound_tokens.unwrap_or(false),
+        subject_prefix: String::new(),
     })
 }
 
@@ -189,15 +295,33 @@ fn role_map_from_wire(
 
 /// An account's issuers with or without the rule `own`, which the wire keeps in two lists.
 pub(super) fn listed(access: &AccountAccess, own: bool) -> Vec<wire::Issuer> {
-    access.issuers.iter().filter(|it| it.own == own && !it.known_ids).map(to_wire).collect()
+    let chosen = access.issuers.iter().filter(|it| it.own == own && !it.known_ids);
+    chosen.filter(|it| !it.needs_format_10()).map(to_wire).collect()
 }
 
 /// Its issuers for known ids, which are in neither of those lists.
 pub(super) fn listed_for_known_ids(access: &AccountAccess) -> Vec<wire::KnownIdsIssuer> {
-    let chosen = access.issuers.iter().filter(|issuer| issuer.known_ids);
+    let chosen = access.issuers.iter().filter(|it| it.known_ids && !it.needs_format_10());
     chosen
         .map(|it| wire::KnownIdsIssuer { issuer: Some(to_wire(it)), own: it.own, maps: it.maps })
         .collect()
+}
+
+/// Its issuers that none of those lists can describe.
+pub(super) fn listed_further(access: &AccountAccess) -> Option<wire::TrustedIssuers> {
+    let chosen = access.issuers.iter().filter(|it| it.needs_format_10());
+    let issuers: Vec<_> = chosen.map(trusted_to_wire).collect();
+    (!issuers.is_empty()).then_some(wire::TrustedIssuers { issuers })
+}
+
+fn trusted_to_wire(issuer: &Issuer) -> wire::TrustedIssuer {
+    wire::TrustedIssuer {
+        issuer: Some(to_wire(issuer)),
+        own: issuer.own,
+        search: Some(!issuer.known_ids),
+        maps: Some(issuer.maps),
+        subject_prefix: Some(issuer.subject_prefix.clone()),
+    }
 }
 
 fn to_wire(issuer: &Issuer) -> wire::Issuer {
@@ -211,6 +335,7 @@ fn to_wire(issuer: &Issuer) -> wire::Issuer {
         own: _,
         known_ids: _,
         maps: _,
+        subject_prefix: _,
         role_map,
         groups_claim,
         reject_bound_tokens,

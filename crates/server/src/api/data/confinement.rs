@@ -5,6 +5,7 @@
 //! only what the token may see. A write by id reads the anchor first, and carries a [`Guard`] that the
 //! shard checks again when it applies the write.
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
 use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
@@ -38,19 +39,21 @@ pub(super) fn check_alias(call: &Call, alias: Option<&Alias>) -> Result<(), Fail
     Err(Failure::new(Reason::PermissionDenied, message))
 }
 
-/// The creator of a new anchor: the subject of a token that changes only its own, or that restricts the
-/// anchor; else as given.
+/// The creator of a new anchor: a token's subject, so that its erasure finds the anchor, or what a key gives.
+/// Until the upgrade is finalized, a token without the rule `own` gives it too for an anchor that is public.
 pub(super) fn creator(call: &Call, draft: &AnchorDraft, keeps_id: bool) -> Result<String, Failure> {
     let own = call.caller.own_subject();
-    let restricting = call.caller.viewer().filter(|_| !draft.audience.is_empty());
-    let Some(subject) = own.or(restricting.map(|viewer| viewer.subject.as_str())) else {
+    let is_subject = !draft.audience.is_empty() || call.core.host.protocol().has_format(FORMAT_10);
+    let viewer = call.caller.viewer().filter(|_| is_subject);
+    let Some(subject) = own.or(viewer.map(|viewer| viewer.subject.as_str())) else {
         return Ok(draft.creator.clone());
     };
     let message = if keeps_id && own.is_some() {
         // It could take the place of another creator's deleted anchor.
         "a token that changes only its own anchors cannot choose their ids"
     } else if CREATOR_BYTES_MAX < subject.len() {
-        "the token's subject has more than 128 bytes, so it cannot be an anchor's creator"
+        "the token's subject has more than 128 bytes, so it cannot be an anchor's creator: use \
+         a shorter subject, or create the anchor with an API key"
     } else {
         return Ok(subject.to_owned());
     };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::Timestamp;
 use anchorhold_model::catalog::{AccessChange, AccessRole, CatalogCommand};
 use anchorhold_proto::convert::{Scope, access_role_from_wire, groups_from_wire, time_to_wire};
@@ -69,7 +70,8 @@ async fn create(
     key: SigningKey,
 ) -> Result<v1::CreateTokenResponse, Failure> {
     let account = call.account()?;
-    let terms = terms(request, call.core.host.corrected_wall())?;
+    let is_finalized = call.core.host.protocol().has_format(FORMAT_10);
+    let terms = terms(request, call.core.host.corrected_wall(), is_finalized)?;
     if call.caller.role() < Some(terms.role) {
         let message =
             format!("a key cannot create a token with the higher role {}", terms.role.as_str());
@@ -100,7 +102,11 @@ async fn create(
     Ok(v1::CreateTokenResponse { token, expire_time })
 }
 
-fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, FieldError> {
+fn terms(
+    request: v1::CreateTokenRequest,
+    now: Timestamp,
+    is_finalized: bool,
+) -> Result<Terms, FieldError> {
     let own = !request.own_subject.is_empty();
     if own && !request.subject.is_empty() {
         return Err(FieldError::invalid("subject", "must be empty if `own_subject` is set"));
@@ -121,8 +127,16 @@ fn terms(request: v1::CreateTokenRequest, now: Timestamp) -> Result<Terms, Field
         .filter(|lifetime| (LIFETIME_MIN..=LIFETIME_MAX).contains(lifetime))
         .ok_or_else(|| FieldError::invalid("lifetime", "must be from 1 second to 24 hours"))?;
     let kind = request.scope.and_then(|it| it.kind);
-    let maps = kind == Some(v1::token_scope::Kind::KnownIdsWithMaps(true));
-    let known_ids = maps || kind == Some(v1::token_scope::Kind::KnownIds(true));
+    let with_maps = kind == Some(v1::token_scope::Kind::KnownIdsWithMaps(true));
+    let known_ids = match request.scope {
+        Some(_) => with_maps || kind == Some(v1::token_scope::Kind::KnownIds(true)),
+        None => !request.search && (is_finalized || request.maps),
+    };
+    if known_ids && request.search {
+        return Err(FieldError::invalid("search", "must not be set with a scope of known ids"));
+    }
+    // Release 0.8.0 rejects a token that searches without maps.
+    let maps = request.maps || with_maps || !(known_ids || is_finalized);
     let scope = request.scope.filter(|_| !known_ids).map(Scope::from_wire).transpose();
     Ok(Terms {
         role: access_role_from_wire("role", request.role)?.unwrap_or(default_role),

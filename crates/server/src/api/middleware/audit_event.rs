@@ -108,7 +108,7 @@ pub(crate) fn caller(caller: &Caller) -> Fields {
             issuer: grant.issuer.as_deref(),
             own: grant.own.then_some(true),
             known_ids: grant.known_ids.then_some(true),
-            maps: grant.maps.then_some(true),
+            maps: (grant.maps && grant.subject.is_some()).then_some(true),
         },
     }
 }

@@ -61,7 +61,9 @@ pub(crate) fn revoked_key(request: &wire::RevokeApiKeyRequest) -> Fields {
 
 pub(crate) fn issuer(request: &wire::SetIssuerRequest) -> Fields {
     let known_ids = request.known_ids_issuer.as_ref();
+    let trusted = request.trusted_issuer.as_ref();
     let issuer = request.issuer.as_ref().or(request.own_issuer.as_ref());
+    let issuer = issuer.or(trusted.and_then(|it| it.issuer.as_ref()));
     let Some(issuer) = issuer.or(known_ids.and_then(|it| it.issuer.as_ref())) else {
         return Fields::new();
     };
@@ -70,6 +72,7 @@ pub(crate) fn issuer(request: &wire::SetIssuerRequest) -> Fields {
     let role_map = issuer.role_map.iter().take(64);
     let role_map = role_map
         .map(|it| (it.value.chars().take(TEXT_LENGTH_MAX).collect::<String>(), role(it.role)));
+    let own = known_ids.is_some_and(|it| it.own) || trusted.is_some_and(|it| it.own);
     fields! {
         account: request.account,
         role_map: (!issuer.role_map.is_empty()).then(|| role_map.collect::<Value>()),
@@ -80,9 +83,12 @@ pub(crate) fn issuer(request: &wire::SetIssuerRequest) -> Fields {
         groups_claim: issuer.groups_claim.as_str(),
         reject_bound_tokens: issuer.reject_bound_tokens,
         default_role: role(issuer.default_role),
-        own: (request.own_issuer.is_some() || known_ids.is_some_and(|it| it.own)).then_some(true),
+        own: (request.own_issuer.is_some() || own).then_some(true),
         known_ids: known_ids.map(|_| true),
-        maps: known_ids.and_then(|it| it.maps.then_some(true)),
+        maps: known_ids.and_then(|it| it.maps.then_some(true)).or(trusted.and_then(|it| it.maps)),
+        search: trusted.and_then(|it| it.search),
+        subject_prefix: trusted.and_then(|it| it.subject_prefix.as_deref()),
+        widen: request.widen.then_some(true),
     }
 }
 

@@ -98,8 +98,8 @@ impl Twin {
         let kinds = [
             v1::CreateTokenRequest { groups: texts(&["red"]), ..own_terms("bob") },
             v1::CreateTokenRequest { scope: area(PLACES[0].0, PLACES[0].1, 30.0), ..plain.clone() },
-            v1::CreateTokenRequest { scope: known_ids(), ..plain.clone() },
-            v1::CreateTokenRequest { scope: known_ids_with_maps(), ..plain.clone() },
+            only(known_ids(), plain.clone()),
+            only(known_ids_with_maps(), plain.clone()),
         ];
         let mut tokens = vec![cluster.token(&key, plain).await.unwrap(); 3];
         for terms in kinds {

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::catalog::{
     AccessChange, AccountAccess, AccountRecord, AccountState, ApiKey, CatalogCommand, CatalogState,
-    ClassRecord, NamedKey,
+    ClassRecord, Issuer, NamedKey,
 };
 use anchorhold_model::{AccountNumber, ClassId, Timestamp};
 use anchorhold_proto::admin_v1 as wire;
@@ -19,6 +20,7 @@ use prost::Message as _;
 
 use crate::api::admin::account::{catalog_with_class, class_of, led, placements};
 use crate::api::admin::catalog::{propose, shown};
+use crate::api::admin::finalize::require_finalized;
 use crate::api::admin::presplit::cuts_of;
 use crate::api::admin::region::status::policy;
 use crate::api::admin::{issuer, quota};
@@ -47,8 +49,15 @@ pub(super) async fn list(
         bytes += account.encoded_len();
         Some(account)
     });
+    let accounts: Vec<_> = accounts.collect();
+    let mut kept = accounts.iter().filter_map(|listed| listed.account.as_ref());
+    if !request.keeps_further_issuers && kept.any(|it| it.further_issuers.is_some()) {
+        let problem = "must be true, or the backup would lose an account's issuers: use release \
+                       0.9.0 or later";
+        return Err(FieldError::invalid("keeps_further_issuers", problem).into());
+    }
     Ok(wire::ListBackupAccountsResponse {
-        accounts: accounts.collect(),
+        accounts,
         cluster_id: text::uuid_text(cluster_id),
         time: Some(time_to_wire(time)),
         regions: regions.collect(),
@@ -69,6 +78,10 @@ pub(super) async fn begin(
     let state = AccountState::Restoring { backup };
     let (mut record, access) =
         account_from_wire(account, state).map_err(|error| error.within("account"))?;
+    if access.issuers.iter().any(Issuer::needs_format_10) {
+        let feature = "An issuer with a subject prefix, or with searches but no maps,";
+        require_finalized(&call.core, FORMAT_10, feature)?;
+    }
     let layout =
         wire::lay_out_account_request::Layout::Cuts(wire::LayoutCuts { keys: request.cuts });
     let cuts = cuts_of(record.account, Some(layout))?;
@@ -145,6 +158,7 @@ fn listed(catalog: &CatalogState, record: &AccountRecord) -> wire::ListedAccount
         quota: quota::to_wire(catalog, record.account),
         region: Some(region(class.and_then(ClassRecord::region).unwrap_or_default(), class)),
         known_ids_issuers: issuer::listed_for_known_ids(access),
+        further_issuers: issuer::listed_further(access),
         ..Default::default()
     };
     let mut subjects = SubjectRecords::default();
@@ -212,6 +226,10 @@ fn account_from_wire(
     for issuer in account.known_ids_issuers {
         let issuer = issuer::known_ids_from_wire(issuer);
         access.issuers.push(issuer.map_err(|error| error.within("known_ids_issuers"))?);
+    }
+    for issuer in account.further_issuers.unwrap_or_default().issuers {
+        let issuer = issuer::trusted_from_wire(issuer, "further_issuers.issuers.issuer");
+        access.issuers.push(issuer?);
     }
     let record = AccountRecord {
         account: access.account,

@@ -1,0 +1,103 @@
+//! What a token may do unless it asks for more, before and after an upgrade is finalized.
+
+use anchorhold_proto::admin_v1::FinalizeClusterRequest;
+use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
+use anchorhold_proto::v1::AccessRole::{Contributor, Reader};
+use anchorhold_proto::v1::token_service_client::TokenServiceClient;
+use anchorhold_proto::{Reason, v1};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
+
+use crate::cluster::{ADMIN_KEY, Cluster, geo};
+use crate::credentials::{area, known_ids, only, reason, terms};
+
+pub(crate) async fn finalize(cluster: &Cluster) {
+    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap();
+}
+
+/// Which of `search` and `maps` a token may use. It must see the anchor `id`, which has no map.
+pub(crate) async fn rights(cluster: &Cluster, token: &str, id: &str) -> String {
+    let mut anchors = cluster.anchors(0, token);
+    anchors.get_anchor(v1::GetAnchorRequest::from(id)).await.unwrap();
+    let listed = anchors.list_anchors(v1::ListAnchorsRequest::default()).await.err();
+    let map = anchors.get_feature_map(v1::GetFeatureMapRequest::from(id)).await.err();
+    let mut rights = Vec::new();
+    for (right, status) in [("search", listed), ("maps", map)] {
+        match status.map(|status| (reason(status.clone()), status)) {
+            None | Some((Reason::FeatureMapNotFound, _)) => rights.push(right),
+            Some((reason, status)) => {
+                let names_flag = status.message().contains(&format!("--{right}"));
+                assert!(reason == Reason::PermissionDenied && names_flag, "{status}");
+            }
+        }
+    }
+    let is_denied = cluster.who(0, token).await.unwrap().maps_denied();
+    assert_eq!(is_denied, !rights.contains(&"maps"));
+    rights.join(" ")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_tokens_search_and_download_only_on_request_once_the_upgrade_is_finalized() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.unfinalize().await;
+    let key = cluster.account("app", 1).await;
+    let id = cluster.put(&key, geo(47.0, 8.5, 0.0)).await.unwrap().id;
+    let here = area(47.0, 8.5, 50.0);
+    let cases = [
+        // Scope, `search`, `maps`, and the rights before and after.
+        (None, false, false, "search maps", ""),
+        (None, false, true, "maps", "maps"),
+        (None, true, false, "search maps", "search"),
+        (None, true, true, "search maps", "search maps"),
+        (here, false, false, "search maps", "search"),
+        (here, false, true, "search maps", "search maps"),
+        (known_ids(), false, false, "", ""),
+        (known_ids(), false, true, "maps", "maps"),
+    ];
+    let create = async |scope, search, maps| {
+        let request = v1::CreateTokenRequest { scope, search, maps, ..terms("bob", Reader) };
+        cluster.token(&key, request).await
+    };
+    let mut earlier = Vec::new();
+    for (scope, search, maps, before, _) in cases {
+        let token = create(scope, search, maps).await.unwrap();
+        assert_eq!(rights(&cluster, &token, &id).await, before, "{scope:?} {search} {maps}");
+        let claims = BASE64.decode(token.split('.').nth(1).unwrap()).unwrap();
+        assert!(!String::from_utf8(claims).unwrap().contains("no_maps"), "0.8.0 would reject it");
+        earlier.push(token);
+    }
+    finalize(&cluster).await;
+    for ((scope, search, maps, before, after), old) in cases.into_iter().zip(earlier) {
+        let token = create(scope, search, maps).await.unwrap();
+        assert_eq!(rights(&cluster, &token, &id).await, after, "{scope:?} {search} {maps}");
+        assert_eq!(rights(&cluster, &old, &id).await, before, "{scope:?} {search} {maps}");
+    }
+    assert_eq!(create(known_ids(), true, false).await, Err(Reason::FieldInvalid));
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_erasure_removes_what_any_token_of_the_subject_has_created() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.unfinalize().await;
+    let key = cluster.account("app", 1).await;
+    let cat = cluster.token(&key, only(None, terms("cat", Contributor))).await.unwrap();
+    let creator = async |credential: &str, given: &str| {
+        let anchor = v1::Anchor { creator: given.to_owned(), ..geo(47.0, 8.5, 0.0) };
+        cluster.put(credential, anchor).await.map(|anchor| anchor.creator)
+    };
+    assert_eq!(creator(&cat, "ann").await.unwrap(), "ann");
+    finalize(&cluster).await;
+    for given in ["", "ann"] {
+        assert_eq!(creator(&cat, given).await.unwrap(), "cat");
+        assert_eq!(creator(&key, given).await.unwrap(), given);
+    }
+    let long = cluster.token(&key, terms(&"x".repeat(129), Contributor)).await.unwrap();
+    assert_eq!(creator(&long, "").await, Err(Reason::PermissionDenied));
+
+    let erase = v1::EraseSubjectRequest { subject: "cat".to_owned(), ..Default::default() };
+    let erased = TokenServiceClient::new(cluster.authorized(0, &key)).erase_subject(erase).await;
+    assert_eq!(erased.unwrap().into_inner().anchors_removed, 2);
+    cluster.stop_all().await;
+}
