@@ -149,7 +149,8 @@ reasons! {
 
     RequestIdReused = "REQUEST_ID_REUSED", AlreadyExists, Change,
         "The request id was used for another write to the same anchor, or for another create within a few \
-         meters, in the last 15 minutes. Other reuse is not detected. Make a new id for each write.";
+         meters, in the last 15 minutes; or at any time to host the same map with other fields. Other reuse \
+         is not detected. Make a new id for each write.";
     AnchorExists = "ANCHOR_EXISTS", AlreadyExists, Change,
         "Another request made an anchor with the id that this one would get: send it again with a new \
          request id. Or the request keeps ids, and the anchor is there already.";

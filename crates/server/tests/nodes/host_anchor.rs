@@ -237,3 +237,48 @@ async fn check_late_repetition(
     (request.anchor, request.request_id) = (Some(anchor), request_id(2));
     assert_eq!(Device(cluster, key).host_anchor(request).await.unwrap().id, id);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_hosting_with_other_fields_is_refused_once_the_upgrade_is_finalized() {
+    let (mut cluster, key) = start().await;
+    cluster.unfinalize().await;
+    let token = cluster
+        .token(&key, crate::credentials::terms("ann", v1::AccessRole::Contributor))
+        .await
+        .unwrap();
+    let device = Device(&cluster, &token);
+    let feature_map = device.build(pixel_request()).await.unwrap().feature_map;
+    let host = async |device: &Device<'_>, anchor: &v1::Anchor| {
+        let (anchor, feature_map) = (Some(anchor.clone()), feature_map.clone());
+        let request_id = request_id(1);
+        let request =
+            v1::HostAnchorRequest { anchor, feature_map, request_id, ..Default::default() };
+        device.host_anchor(request).await
+    };
+    let public = v1::Anchor { alias: "door".to_owned(), ..geo(47.0, 8.5, 0.0) };
+    let private = v1::Anchor { audience: vec!["creator".to_owned()], ..public.clone() };
+    let hosted = host(&device, &public).await.unwrap();
+    assert_eq!(host(&device, &private).await.unwrap(), hosted);
+
+    crate::token_defaults::finalize(&cluster).await;
+    let tagged = v1::Anchor { tags: vec!["new".to_owned()], ..public.clone() };
+    for other in [&private, &tagged, &geo(47.0, 8.5, 0.0)] {
+        assert_refused(host(&device, other).await, Reason::RequestIdReused, &hosted.id);
+    }
+    let of_bob = v1::Anchor { creator: "bob".to_owned(), ..public.clone() };
+    assert_refused(
+        host(&Device(&cluster, &key), &of_bob).await,
+        Reason::RequestIdReused,
+        &hosted.id,
+    );
+    assert_eq!(host(&device, &public).await.unwrap(), hosted);
+
+    let update = v1::UpdateAnchorRequest {
+        anchor: Some(v1::Anchor { id: hosted.id.clone(), ..tagged }),
+        update_mask: Some(prost_types::FieldMask { paths: vec!["tags".to_owned()] }),
+        ..Default::default()
+    };
+    let updated = cluster.anchors(0, &key).update_anchor(update).await.unwrap().into_inner().anchor;
+    assert_eq!(host(&device, &public).await.ok(), updated);
+    cluster.stop_all().await;
+}

@@ -146,8 +146,12 @@ impl NewAnchor {
         confinement::check_alias(call, self.alias.as_ref()).map(|()| self)
     }
 
+    pub(super) fn anchor(&self, id: AnchorId) -> Anchor {
+        Anchor { alias: self.alias.clone(), ..self.draft.clone().into_anchor(id) }
+    }
+
     fn write(&self, id: AnchorId) -> Write {
-        let anchor = Anchor { alias: self.alias.clone(), ..self.draft.clone().into_anchor(id) };
+        let anchor = self.anchor(id);
         match self.map.clone() {
             None => Write::Create(Box::new(anchor)),
             Some((map, quality)) => {

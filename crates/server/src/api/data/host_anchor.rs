@@ -1,14 +1,16 @@
 //! `LocalizationService.HostAnchor`: builds or checks a map, and creates an anchor with it in one write.
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_device::convert::{MapParts, kind_to_wire};
-use anchorhold_model::{AnchorId, FeatureMap, MapQuality};
+use anchorhold_model::{Anchor, AnchorId, FeatureMap, MapQuality};
 use anchorhold_proto::convert::{
     accuracy_warning, anchor_to_wire, feature_map_from_wire, pose_from_wire, read_from_wire,
     request_id_from_wire, vector_to_wire,
 };
+use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::upright::{set_upright, tilt_warning};
-use anchorhold_proto::{Failure, FieldError, v1};
+use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
 use super::anchor::{NewAnchor, create_all, lost};
 use super::build_map::build;
@@ -49,7 +51,7 @@ pub(super) async fn host_anchor(
     }
     summary.warnings.extend(accuracy_warning(new.draft.accuracy.horizontal_m));
     let id = AnchorId::derive(call.account()?, &new.draft.pose, request_id, 0, 0);
-    let earlier = if is_given { hosted_earlier(&call, id, &map).await? } else { None };
+    let earlier = if is_given { hosted_earlier(&call, id, &new, &map).await? } else { None };
     new.map = Some((map, quality(&summary)));
 
     let (mut results, contributions) = match earlier {
@@ -69,6 +71,7 @@ pub(super) async fn host_anchor(
 async fn hosted_earlier(
     call: &Call,
     id: AnchorId,
+    new: &NewAnchor,
     map: &FeatureMap,
 ) -> Result<Option<(v1::Anchor, Contributions)>, Failure> {
     let (mut found, contributions) = call.get_all(&[id], &read_from_wire(None)?).await;
@@ -77,7 +80,34 @@ async fn hosted_earlier(
         return Ok(None);
     };
     confinement::check_pose(call, &anchor.pose)?;
+    // What an anchor was created with is unknown once it has changed.
+    let compares = anchor.created_by.is_some() && call.core.host.protocol().has_format(FORMAT_10);
+    if compares && !has_fields(call, &anchor, new.anchor(id)) {
+        let message = format!(
+            "the request id has hosted this map as the anchor {id}, with other fields: repeat a \
+             hosting unchanged, and then update the anchor"
+        );
+        let failure = Failure::new(Reason::RequestIdReused, message);
+        return Err(failure.with(METADATA_ANCHOR_ID, id.to_string()));
+    }
     Ok(Some((anchor_to_wire(&anchor), contributions)))
+}
+
+/// Whether a stored anchor has the fields that the caller has chosen for `asked`.
+fn has_fields(call: &Call, stored: &Anchor, asked: Anchor) -> bool {
+    // A token does not choose the creator.
+    let creator = if call.caller.viewer().is_some() { &stored.creator } else { &asked.creator };
+    let asked = Anchor {
+        creator: creator.clone(),
+        create_time: stored.create_time,
+        update_time: stored.update_time,
+        version: stored.version,
+        created_by: stored.created_by,
+        feature_map: stored.feature_map.clone(),
+        map_quality: stored.map_quality,
+        ..asked
+    };
+    asked == *stored
 }
 
 async fn built(
