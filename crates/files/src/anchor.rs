@@ -21,11 +21,15 @@ use crate::columns::{Columns, NAME_THEM, Role, Shape};
 use crate::coverage::{Coverage, Exported};
 use crate::error::{Fault, listed, quoted, shown};
 use crate::findings::{Event, Findings};
+use crate::geoid::Geoid;
 use crate::geometry;
 use crate::names::{self, Field, Rank};
 use crate::number::Numbers;
 use crate::options::Mapping;
 use crate::value::{Record, Value, member};
+
+/// How PostgreSQL's `COPY` and MySQL write null.
+const SQL_NULL: &str = "\\N";
 
 /// Turns the records of one file into anchors.
 pub(crate) struct Anchors<'a> {
@@ -34,6 +38,9 @@ pub(crate) struct Anchors<'a> {
     pub(crate) findings: Findings,
     /// Whether other rows have objects under `tags`, so that `{}` is one too and no empty list.
     pub(crate) has_tag_objects: bool,
+    /// For latitude and longitude, the column in which every row must name a hemisphere.
+    pub(crate) hemispheres: [Option<String>; 2],
+    geoid: Geoid,
     /// Of the last record.
     pub(crate) coverage: Coverage,
     /// The names and the shape of the last record, and their roles: most records repeat them.
@@ -56,6 +63,8 @@ impl<'a> Anchors<'a> {
             numbers,
             findings,
             has_tag_objects: false,
+            hemispheres: [None, None],
+            geoid: Geoid::default(),
             coverage,
             names,
             shape: None,
@@ -66,15 +75,39 @@ impl<'a> Anchors<'a> {
     }
 
     /// The anchor of the record on this line.
-    pub(crate) fn anchor(&mut self, record: &Record<'_>, line: u64) -> Result<v1::Anchor, Fault> {
+    pub(crate) fn anchor(
+        &mut self,
+        mut record: Record<'_>,
+        line: u64,
+    ) -> Result<v1::Anchor, Fault> {
+        let is_export =
+            record.has_export_header || has_export_id(&record, self.columns.mapping.updates);
+        if is_export {
+            let id =
+                member(&record.cells, "id").and_then(|id| id.as_str().parse::<AnchorId>().ok());
+            id.inspect(|id| self.findings.note_account(id.account()));
+        } else if !record.is_from_flags {
+            for (_, value) in record.cells.iter_mut().filter(|(_, it)| it.as_str() == SQL_NULL) {
+                *value = Value::Null;
+                self.findings.has_changed_rules = true;
+            }
+        }
+        self.read(&record, is_export, line)
+    }
+
+    fn read(
+        &mut self,
+        record: &Record<'_>,
+        is_export: bool,
+        line: u64,
+    ) -> Result<v1::Anchor, Fault> {
         let mapping = self.columns.mapping;
         let geometry = record.geometry.as_ref().filter(|_| !self.columns.replaces_geometry());
         let point = geometry.map(|geometry| geometry::point(geometry, line, mapping)).transpose();
         let has_height = matches!(point, Ok(Some(point)) if point.height.is_some());
-        let has_export_id = has_export_id(record, mapping.updates);
         let shape = Shape {
             geometry: record.geometry.as_ref().map(|_| has_height),
-            is_export: has_export_id || record.has_export_header,
+            is_export,
             is_feature: record.is_feature,
         };
         let names = record.cells.iter().map(|(name, _)| name.as_ref());
@@ -110,13 +143,12 @@ impl<'a> Anchors<'a> {
             line,
             is_export: shape.is_export,
             has_tag_objects: self.has_tag_objects,
+            hemispheres: &self.hemispheres,
+            geoid: &mut self.geoid,
             known: [None; Field::COUNT],
             properties: BTreeMap::new(),
             events: Vec::new(),
         };
-        if has_export_id && !mapping.keeps_ids && !mapping.updates {
-            fields.events.push(Event::Copy);
-        }
         fields.sort()?;
         let alias = fields.alias()?;
         let mut anchor = fields.into_anchor(point?)?;
@@ -178,8 +210,8 @@ impl Mapping {
         let cells = crate::value::members(&json).map_err(|error| error.to_string())?;
         let misnamed = BTreeSet::new();
         let columns = Columns::new(self, &misnamed).map_err(|error| error.to_string())?;
-        let record = Record { cells, ..Record::default() };
-        Anchors::new(columns, Numbers::default()).anchor(&record, 1).map_err(|fault| match fault {
+        let record = Record { cells, is_from_flags: true, ..Record::default() };
+        Anchors::new(columns, Numbers::default()).anchor(record, 1).map_err(|fault| match fault {
             Fault::Row { problem, .. } => problem,
             Fault::File(error) => error.to_string(),
         })
@@ -200,6 +232,8 @@ struct Fields<'r, 'a> {
     line: u64,
     is_export: bool,
     has_tag_objects: bool,
+    hemispheres: &'r [Option<String>; 2],
+    geoid: &'r mut Geoid,
     known: [Option<Cell<'r>>; Field::COUNT],
     properties: BTreeMap<String, String>,
     /// What is counted if the row is good.
@@ -230,8 +264,7 @@ impl<'r> Fields<'r, '_> {
                 && let Some(is_meant) = values::is_meant_as(field, value)
             {
                 // An earlier release exported no links, and a user may have added such a column.
-                let is_ours = self.is_export && field != Field::Links
-                    || *name == *crate::names::FEATURE_AUDIENCE;
+                let is_ours = self.is_export && field != Field::Links;
                 self.findings.note_meaning(name, field, is_meant || is_ours, value);
             }
         }
@@ -259,6 +292,7 @@ impl<'r> Fields<'r, '_> {
     fn audience(&mut self) -> Result<Vec<String>, Fault> {
         let hint = || "correct it; --column audience= would make all anchors public".to_owned();
         let read = self.take(Field::Audience).map(|it| audience::read(it.1, self.is_export));
+        self.findings.has_changed_rules |= matches!(read, Some(Err(_)));
         let audience = read.transpose().map_err(|fault| fault.or_hint(hint))?.unwrap_or_default();
         if audience.is_empty() && self.columns.is_given(Field::Audience) {
             let is_exported_feature = self.is_export && self.record.is_feature;
@@ -272,15 +306,21 @@ impl<'r> Fields<'r, '_> {
 
     /// The row's own tags. An object gives properties instead.
     fn tags(&mut self, (name, value): Cell<'_>) -> Result<Vec<String>, Fault> {
-        let is_empty_list =
-            matches!(value, Value::Text(text) if text == "{}") && !self.has_tag_objects;
+        let text = value.as_str();
+        let is_list = matches!(value, Value::Text(_))
+            && !self.has_tag_objects
+            && sql_list::is_array_or_map(text);
         // In an export, a tag may look like an object.
-        if !self.is_export && !is_empty_list && self.add_members(name, value)? {
+        if !self.is_export && !is_list && self.add_members(name, value)? {
             self.events.push(Event::TagsObject);
             self.coverage.fields[Field::Tags as usize] = false;
             return Ok(Vec::new());
         }
-        self.events.extend(is_empty_list.then_some(Event::EmptyBraces));
+        if !self.is_export && sql_list::is_damaged_map(text) {
+            let problem = format!("the members of the map {} are unclear", quoted(text));
+            return Err(self.findings.doubt(problem, "write it as JSON, as to_json(tags) does"));
+        }
+        self.events.extend(is_list.then_some(Event::ListOrObject));
         let is_update = self.columns.mapping.updates;
         let (tags, event) = tags::read(value, self.record, self.is_export, is_update)?;
         self.events.extend(event);
@@ -301,7 +341,20 @@ impl<'r> Fields<'r, '_> {
     fn create_time(&self) -> Option<prost_types::Timestamp> {
         let cells = self.columns.mapping.keeps_ids.then_some(&self.record.cells)?;
         let time = member(cells, "create_time").or_else(|| member(cells, "createTime"))?;
-        values::time("create_time", time).ok()
+        values::time("create_time", time, self.columns.mapping.utc_offset_s).ok()?
+    }
+
+    fn expire_time(&mut self) -> Result<Option<prost_types::Timestamp>, Fault> {
+        let cell = self.known[Field::ExpireTime as usize];
+        self.findings.has_changed_rules |= cell.is_some_and(|it| values::is_not_available(it.1));
+        self.optional_number(Field::ExpireTime, |fields, (name, value)| {
+            values::time(name, value, fields.columns.mapping.utc_offset_s)?.ok_or_else(|| {
+                fields.findings.doubt(
+                    format!("{} {} has no offset from UTC", shown(name), quoted(value.as_str())),
+                    "add one, or give --time-zone, such as --time-zone UTC or --time-zone +09:00",
+                )
+            })
+        })
     }
 
     fn into_anchor(mut self, point: Option<geometry::Point>) -> Result<v1::Anchor, Fault> {
@@ -321,12 +374,7 @@ impl<'r> Fields<'r, '_> {
             pose: self.frame(point)?.map(|frame| v1::Pose { frame: Some(frame) }),
             accuracy: self.accuracy()?,
             quality: self.quality()?,
-            expire_time: self.optional(Field::ExpireTime, |fields, (name, value)| {
-                if !values::has_time_zone(value.as_str()) {
-                    fields.events.push(Event::NoTimeZone);
-                }
-                values::time(name, value)
-            })?,
+            expire_time: self.expire_time()?,
             creator: self
                 .optional(Field::Creator, |_, it| values::creator(it.1))?
                 .unwrap_or_default(),
@@ -361,11 +409,27 @@ impl<'r> Fields<'r, '_> {
 
     /// The point in a cell. Members that GeoJSON does not know become properties, such as `location.city`.
     fn point_in(&mut self, (name, value): Cell<'_>) -> Result<geometry::Point, Fault> {
-        let point = geometry::point(value, self.line, self.columns.mapping)?;
-        for (member, value) in value.object().unwrap_or_default() {
-            if !value.is_absent()
-                && !geometry::MEMBERS.iter().any(|it| it.eq_ignore_ascii_case(&member))
-            {
+        let mapping = self.columns.mapping;
+        let mut members = value.object().unwrap_or_default();
+        // `--swap-lat-lon` turns the usual order, whatever the name says.
+        let first = names::first_of_pair(name).filter(|_| !mapping.swaps_lat_lon);
+        let by_name = first.and_then(|first| geometry::pair(value, Some(first))).map(Ok);
+        let point = match by_name.or_else(|| geometry::take_named_point(&mut members)) {
+            Some(point) => {
+                let (point, usual) = (point?, geometry::pair(value, None));
+                self.findings.has_changed_rules |=
+                    usual.is_none_or(|it| it.latitude != point.latitude);
+                point
+            }
+            None => {
+                members.retain(|(member, _)| {
+                    !geometry::MEMBERS.iter().any(|it| it.eq_ignore_ascii_case(member))
+                });
+                geometry::point(value, self.line, mapping)?
+            }
+        };
+        for (member, value) in members {
+            if !value.is_absent() {
                 let name = format!("{name}.{member}");
                 let role = self.columns.property(&name);
                 self.findings.note_role(&name, role, Shape::default());
@@ -427,7 +491,7 @@ impl<'r> Fields<'r, '_> {
         read(self, cell).map(Some).map_err(|fault| fault.or_hint(hint))
     }
 
-    /// The same for a number, which a file may call not available.
+    /// The same for a number or a time, which a file may call not available.
     fn optional_number<T>(
         &mut self,
         field: Field,
@@ -461,9 +525,11 @@ impl<'r> Fields<'r, '_> {
         Ok(())
     }
 
-    /// Makes properties of an object's members. Returns whether `value` is an object.
+    /// Makes properties of an object's members. Returns whether `value` is an object, or a map of DuckDB.
     fn add_members(&mut self, parent: &str, value: &Value<'_>) -> Result<bool, Fault> {
-        let Some(members) = value.object() else { return Ok(false) };
+        let map =
+            || sql_list::map(value.as_str()).inspect(|_| self.findings.has_changed_rules = true);
+        let Some(members) = value.object().or_else(map) else { return Ok(false) };
         for (name, value) in &members {
             self.findings.note_name(name);
             if self.columns.property(name) == Role::LeftOut {
@@ -490,6 +556,13 @@ impl<'r> Fields<'r, '_> {
         let is_named = (has(Field::Latitude) && has(Field::Longitude)) || has(Field::Geometry);
         if is_named || names.clone().any(|name| names::gives(name, &[Field::X])) {
             return Fault::row(problem);
+        }
+        if let Some(path) = geometry::find_named_point(&self.record.cells) {
+            let path = shown(&path);
+            return Fault::hinted(
+                problem,
+                format!("{path} has one: give --column geometry={path}"),
+            );
         }
         Fault::hinted(
             problem,

@@ -338,7 +338,6 @@ impl<'a> Columns<'a> {
         let is_alias =
             if shape.is_feature { name == names::FEATURE_ALIAS } else { names::is_alias(name) };
         // Also in a file that was edited and is no export any more: as a property it would protect nothing.
-        // Where no value is an audience, the name is `misnamed`.
         let is_audience = names::is_audience(name, shape.is_feature && shape.is_export);
         // Someone has tidied the header of an export, as in `Create Time`.
         let is_export_time = self.mapping.updates

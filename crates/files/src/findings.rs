@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anchorhold_model::AccountNumber;
 use serde::Serialize;
 
 pub use anchorhold_proto::text::counted;
 
 use crate::columns::{self, Role, Shape};
-use crate::error::{Error, listed, quoted, shown};
+use crate::error::{Error, Fault, listed, quoted, shown};
 use crate::layout::Clues;
 use crate::names::{self, Field, Rank};
 use crate::value::Value;
@@ -39,16 +40,13 @@ pub(crate) enum Event {
     MadePublic,
     Height,
     NoHeight,
-    Copy,
     LinksLeftOut,
-    Swapped,
     NullIsland,
     NotAvailable,
-    NoTimeZone,
     FourthNumber,
     TagsObject,
-    /// Tags that are `{}`, and are read as an empty list.
-    EmptyBraces,
+    /// Tags such as `{}` and `{a=1}`, which may be an object and are read as a list.
+    ListOrObject,
     BracesInExport,
     OneInBraces,
     OneTag,
@@ -57,17 +55,13 @@ pub(crate) enum Event {
     ForeignMember,
     Angles,
     NoAlias,
-    /// A height that is the marker with this index.
-    NoDataHeight(usize),
     PairInText,
     PairInList,
     AboveGround,
     Markup,
-    AboveSeaLevel,
     /// Counted for each geometry, not for each row.
     Outline,
     NoPosition,
-    NoHemisphere,
     Upright,
     Tilted,
 }
@@ -94,6 +88,14 @@ pub(crate) struct Findings {
     pub(crate) misnamed: BTreeMap<String, (Field, String)>,
     /// The number of positions on Earth, and the sums of their latitudes and longitudes.
     pub(crate) sums: (u64, [f64; 2]),
+    /// The number of positions that are on Earth only as they are read, and only the other way round.
+    pub(crate) orders: [u64; 2],
+    /// For latitude and longitude, the column that gives hemispheres, and whether a row has lacked one.
+    pub(crate) hemispheres: [(Option<String>, bool); 2],
+    /// The accounts that rows were exported from.
+    pub(crate) accounts: BTreeSet<AccountNumber>,
+    /// Whether a row has met a rule that releases up to 0.8.0 did not have.
+    pub(crate) has_changed_rules: bool,
     pub(crate) clues: Clues,
     tallies: BTreeMap<Event, Tally>,
     notes: Vec<String>,
@@ -118,6 +120,18 @@ impl Findings {
     pub(crate) fn count_with(&mut self, event: Event, line: u64, detail: impl FnOnce() -> String) {
         let first = || Tally { rows: 0, first_line: line, detail: detail() };
         self.tallies.entry(event).or_insert_with(first).rows += 1;
+    }
+
+    /// The fault of a row that releases up to 0.8.0 stored with a warning.
+    pub(crate) fn doubt(&mut self, problem: impl Into<String>, hint: impl Into<String>) -> Fault {
+        self.has_changed_rules = true;
+        Fault::hinted(problem, hint)
+    }
+
+    pub(crate) fn note_account(&mut self, account: AccountNumber) {
+        if self.accounts.len() < NAMES_MAX {
+            self.accounts.insert(account);
+        }
     }
 
     pub(crate) fn has_counted(&self, event: Event) -> bool {
@@ -227,7 +241,7 @@ impl Findings {
         let first = if tally.rows == 1 { "" } else { "the first on " };
         let rows = format!("{count} ({first}line {line})");
         Some(match event {
-            Event::Height | Event::Upright | Event::EmptyBraces => return None,
+            Event::Height | Event::Upright | Event::ListOrObject => return None,
             Event::Tilted
                 if self.tallies.get(&Event::Upright).is_some_and(|it| tally.rows < it.rows) =>
             {
@@ -246,22 +260,13 @@ impl Findings {
                 "--column leaves out the audience of {rows}: {} will be public, unless stored already",
                 counted(tally.rows, "anchor")
             ),
-            Event::Copy => format!(
-                "the file is an export: without --keep-ids, {count} will be stored as copies with \
-                 new ids"
-            ),
             Event::LinksLeftOut => format!(
                 "the links of {rows} are not imported: only --keep-ids keeps the ids that they name"
-            ),
-            Event::Swapped => format!(
-                "latitude and longitude seem swapped in {rows}; if so, the other rows are too: give \
-                 --swap-lat-lon"
             ),
             Event::NullIsland => {
                 format!("latitude and longitude are both 0 in {rows}, which often means unknown")
             }
-            Event::NotAvailable => format!("a word such as NA is read as no number in {rows}"),
-            Event::NoTimeZone => format!("expire_time has no time zone in {rows}: read as UTC"),
+            Event::NotAvailable => format!("a word such as NA is read as no value in {rows}"),
             Event::FourthNumber => {
                 format!("a point's measure or fourth number is left out in {rows}")
             }
@@ -295,10 +300,6 @@ impl Findings {
                 "{detail} in {rows}: only a quaternion is an orientation, and only one to \
                  east-north-up or to the local space; --column orientation=NAME names such a one"
             ),
-            Event::NoDataHeight(_) => format!(
-                "the height is {detail} in {rows}, which often means unknown; \
-                 --no-data-height={detail} reads it as no height"
-            ),
             Event::PairInText => format!("a pair of numbers in text is read as {detail} in {rows}"),
             Event::PairInList => format!("a JSON list of numbers is read as {detail} in {rows}"),
             Event::AboveGround => format!(
@@ -306,19 +307,10 @@ impl Findings {
                  property altitude_above_ground"
             ),
             Event::Markup => format!("{detail} is left out in {rows}: it holds XML elements"),
-            Event::AboveSeaLevel => format!(
-                "the height is above sea level in {rows}, and is stored as if above the ellipsoid, \
-                 up to 100 m off; --geoid-height METERS adds the difference"
-            ),
             Event::Outline => format!(
                 "{} left out beside a point (the first on line {line})",
                 counted(tally.rows, "outline")
             ),
-            Event::NoHemisphere => {
-                format!(
-                    "{detail} names no hemisphere in {rows}: the degrees are read as north or east"
-                )
-            }
             Event::NoPosition => {
                 format!("no position in {rows}: their anchors stay where they are")
             }

@@ -2,13 +2,16 @@
 
 use crate::error::{Error, Fault, quoted, shown};
 use crate::findings::Event;
-use crate::names::Field;
+use crate::names::{self, Field};
 use crate::number::Numbers;
 use crate::options::Mapping;
-use crate::value::{Value, member};
+use crate::value::{Members, Value, member};
 
 /// The last part of the names of WGS84 in degrees.
 const WGS84: [&str; 5] = ["CRS84", "CRS84h", "84", "4326", "4979"];
+
+/// Levels of objects and lists that are searched for a position, at most.
+const SEARCH_DEPTH_MAX: usize = 5;
 
 /// The coordinates of a point, before any check of their range.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -39,13 +42,19 @@ pub(crate) fn is_point(value: &Value<'_>) -> bool {
 /// The point that a geometry is.
 pub(crate) fn point(geometry: &Value<'_>, line: u64, mapping: &Mapping) -> Result<Point, Fault> {
     let Some(object) = geometry.object() else {
-        return pair(geometry).map_or_else(|| wkt(geometry.as_str(), line, mapping), Ok);
+        return pair(geometry, None).map_or_else(|| wkt(geometry.as_str(), line, mapping), Ok);
     };
     if let Some(crs) = member(&object, "crs") {
         check_crs(crs, line, mapping)?;
     }
     let Some(kind) = member(&object, "type").map(Value::as_str) else {
-        return Err(Fault::hinted("the geometry has no type", "convert Esri JSON with ogr2ogr"));
+        let hint = match member(&object, "x") {
+            Some(_) => "convert Esri JSON with ogr2ogr",
+            None => {
+                "name its members: --column latitude=NAME.MEMBER --column longitude=NAME.MEMBER"
+            }
+        };
+        return Err(Fault::hinted("the geometry has no type", hint));
     };
     let coordinates = member(&object, "coordinates").and_then(Value::list);
     let numbers = match (kind.to_ascii_lowercase().as_str(), coordinates.as_deref()) {
@@ -62,6 +71,39 @@ pub(crate) fn point(geometry: &Value<'_>, line: u64, mapping: &Mapping) -> Resul
     numbers.ok_or_else(|| {
         Fault::row("the coordinates are not [longitude, latitude] or [longitude, latitude, height]")
     })
+}
+
+/// Takes the latitude, the longitude and the height out of an object such as `{"lat": 1, "lng": 2}`.
+/// `None` if it has no such members.
+pub(crate) fn take_named_point(object: &mut Members<'_>) -> Option<Result<Point, Fault>> {
+    if !names_point(object) {
+        return None;
+    }
+    let coordinates = [Field::Longitude, Field::Latitude, Field::Height].map(|field| {
+        let at = object.iter().position(|(name, _)| names::gives(name, &[field]));
+        at.map_or(Value::Null, |at| object.remove(at).1)
+    });
+    let wrong = || Fault::row("the latitude, longitude or height in the object is not a number");
+    Some(numbers(&coordinates).ok_or_else(wrong))
+}
+
+fn names_point(object: &Members<'_>) -> bool {
+    let has = |field: &Field| object.iter().any(|(name, _)| names::gives(name, &[*field]));
+    Field::DEGREES.iter().all(has) && member(object, "coordinates").is_none()
+}
+
+/// The path to an object with a latitude and a longitude, as `--column geometry=` takes it. In a list, the
+/// path begins at the items, which are then the rows.
+pub(crate) fn find_named_point(cells: &Members<'_>) -> Option<String> {
+    fn find(parent: &str, members: &Members<'_>, depth: usize) -> Option<String> {
+        let depth = depth.checked_sub(1)?;
+        members.iter().find_map(|(name, value)| match value.object() {
+            Some(object) if names_point(&object) => Some(format!("{parent}{name}")),
+            Some(object) => find(&format!("{parent}{name}."), &object, depth),
+            None => find("", &value.list()?.first()?.object()?, depth),
+        })
+    }
+    find("", cells, SEARCH_DEPTH_MAX)
 }
 
 /// The point of a collection whose other parts are lines and polygons.
@@ -95,11 +137,15 @@ fn numbers(coordinates: &[Value<'_>]) -> Option<Point> {
     })
 }
 
-/// `[longitude, latitude]` as in GeoJSON, or `latitude, longitude` as people write it. A height may follow.
-fn pair(value: &Value<'_>) -> Option<Point> {
-    if let Some(list) = value.list() {
+/// Two numbers that begin with the coordinate `first`; a height may follow. By default they are
+/// `[longitude, latitude]` as in GeoJSON, or `latitude, longitude` as people write it.
+pub(crate) fn pair(value: &Value<'_>, first: Option<Field>) -> Option<Point> {
+    if let Some(mut list) = value.list() {
+        if first == Some(Field::Latitude) {
+            list.get_mut(..2)?.reverse();
+        }
         let point = numbers(&list).filter(|point| !point.has_more)?;
-        return Some(Point { pair: Some(Event::PairInList), ..point });
+        return Some(Point { pair: first.is_none().then_some(Event::PairInList), ..point });
     }
     let text = value.as_str().trim();
     let inner = text.strip_prefix('(').and_then(|it| it.strip_suffix(')')).unwrap_or(text).trim();
@@ -109,10 +155,14 @@ fn pair(value: &Value<'_>) -> Option<Point> {
     separators.filter(|it| *it != "," || is_comma_clear).find_map(|separator| {
         let mut parts = inner.split(separator).map(str::trim).filter(|part| !part.is_empty());
         let mut numbers = Numbers::default();
-        let latitude = numbers.degrees(parts.next()?, Field::Latitude).ok()?;
-        let longitude = numbers.degrees(parts.next()?, Field::Longitude).ok()?;
+        let mut degrees = [parts.next()?, parts.next()?];
+        if first == Some(Field::Longitude) {
+            degrees.reverse();
+        }
+        let latitude = numbers.degrees(degrees[0], Field::Latitude).ok()?;
+        let longitude = numbers.degrees(degrees[1], Field::Longitude).ok()?;
         let height = parts.next().map(|part| numbers.parse(part, false)).transpose().ok()?;
-        let pair = Some(Event::PairInText);
+        let pair = first.is_none().then_some(Event::PairInText);
         parts.next().is_none().then_some(Point {
             longitude,
             latitude,

@@ -8,6 +8,7 @@ mod document;
 mod list;
 pub(crate) mod keyed;
 mod object;
+mod extended;
 
 use self::document::{Document, LISTS};
 use self::list::List;
@@ -70,12 +71,17 @@ impl Json {
 
     /// The record that [`Self::advance`] has read.
     pub(crate) fn record(
-        &self,
+        &mut self,
         text: &Text<'_>,
         line: u64,
         columns: &Columns<'_>,
         findings: &mut Findings,
     ) -> Result<Record<'_>, Fault> {
+        let json = str::from_utf8(&self.record).ok().filter(|it| it.len() <= RECORD_BYTES_MAX);
+        if let Some(plain) = json.and_then(|json| extended::unwrapped(json, columns.mapping)) {
+            self.record = plain.into_bytes();
+            findings.has_changed_rules = true;
+        }
         let record = self.parse(text, line, columns, findings);
         let (clues, json) = (&mut findings.clues, self.record.trim_ascii());
         clues.records += 1;

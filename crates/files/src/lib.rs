@@ -32,6 +32,7 @@ mod hemisphere;
 mod columns;
 mod number;
 mod geometry;
+mod geoid;
 mod anchor;
 mod coverage;
 mod findings;

@@ -140,6 +140,8 @@ const FEET: [&str; 4] = ["ft", "feet", "inft", "infeet"];
 impl Field {
     /// How many there are.
     pub(crate) const COUNT: usize = Self::OutputOnly as usize + 1;
+    /// The coordinates of a position on Earth.
+    pub(crate) const DEGREES: [Self; 2] = [Self::Latitude, Self::Longitude];
 
     /// The field that `--column FIELD=` means.
     pub(crate) fn named(name: &str) -> Option<Self> {
@@ -207,6 +209,19 @@ pub(crate) fn translated(name: &str) -> Option<(Field, Rank)> {
     let mut found = TRANSLATIONS.iter().filter(|(_, words)| has(words));
     let (field, words) = found.next().filter(|_| found.next().is_none())?;
     Some((*field, if words.contains(&key.as_str()) { Rank::Usual } else { Rank::Partial }))
+}
+
+/// The coordinate that comes first in a pair, if its name says so, as `latlng` and `coords_yx` do.
+pub(crate) fn first_of_pair(name: &str) -> Option<Field> {
+    let spellings = [("itude", ""), ("long", "lon"), ("lng", "lon"), ("and", "")];
+    let key = spellings.iter().fold(key(name), |key, (long, short)| key.replace(long, short));
+    let has_word =
+        |word| name.split(|it: char| !it.is_alphanumeric()).any(|it| it.eq_ignore_ascii_case(word));
+    match (key.contains("latlon") || has_word("yx"), key.contains("lonlat") || has_word("xy")) {
+        (true, false) => Some(Field::Latitude),
+        (false, true) => Some(Field::Longitude),
+        (true, true) | (false, false) => None,
+    }
 }
 
 /// Whether a name is `alias`. Many files mean a nickname by it, so it is a field only in an export.

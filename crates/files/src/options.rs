@@ -78,7 +78,8 @@ pub struct Mapping {
     pub decimal_mark: Option<DecimalMark>,
     /// The unit of heights; meters if `None`.
     pub height_unit: Option<HeightUnit>,
-    /// Meters that sea level lies above the ellipsoid, which are added to the file's heights.
+    /// Meters that sea level lies above the ellipsoid, which are added to the file's heights. If `None`,
+    /// EGM96 gives them for KML and GPX.
     pub geoid_height_m: Option<f64>,
     /// Whether the file has latitude and longitude the wrong way round.
     pub swaps_lat_lon: bool,
@@ -88,6 +89,12 @@ pub struct Mapping {
     pub list: Option<String>,
     /// Numbers that stand for an unknown height.
     pub no_data_heights: Vec<String>,
+    /// Whether the position 0, 0 and heights such as -9999 are real.
+    pub keeps_placeholders: bool,
+    /// Whether longitudes may reach 360 degrees.
+    pub wraps_longitudes: bool,
+    /// Seconds by which times without an offset are ahead of UTC. If `None`, such an expiry is a bad row.
+    pub utc_offset_s: Option<i64>,
     /// Whether rows change the anchors that have their aliases. A row without an alias is then bad, and
     /// one without a position gives an anchor without a pose.
     pub updates: bool,
@@ -195,9 +202,38 @@ impl Options {
             ("list", mapping.list.clone()),
             ("no-data-height", list(&mapping.no_data_heights)),
             ("geoid-height", mapping.geoid_height_m.map(|meters| meters.to_string())),
+            ("keep-placeholders", flag(mapping.keeps_placeholders)),
+            ("wrap-longitudes", flag(mapping.wraps_longitudes)),
+            ("time-zone", mapping.utc_offset_s.map(|seconds| seconds.to_string())),
         ];
         text.extend(others.into_iter().filter_map(|(name, it)| Some(format!(" {name}={}", it?))));
         text
+    }
+
+    /// These options without any of the flags that a refusal may have asked for since 0.8.0.
+    pub(crate) fn earlier_forms(&self) -> Vec<Self> {
+        let removals: [fn(&mut Self); 10] = [
+            |it| it.dialect.encoding = None,
+            |it| it.mapping.columns.retain(|(field, _)| field != "audience"),
+            |it| it.mapping.columns.retain(|it| !names::gives(&it.0, &Field::DEGREES)),
+            |it| it.mapping.drop.clear(),
+            |it| it.mapping.geoid_height_m = None,
+            |it| it.mapping.keeps_placeholders = false,
+            |it| it.mapping.no_data_heights.clear(),
+            |it| it.mapping.swaps_lat_lon = false,
+            |it| it.mapping.utc_offset_s = None,
+            |it| it.mapping.wraps_longitudes = false,
+        ];
+        let mut forms = vec![self.clone()];
+        for remove in removals {
+            for mut form in forms.clone() {
+                remove(&mut form);
+                if !forms.contains(&form) {
+                    forms.push(form);
+                }
+            }
+        }
+        forms.split_off(1)
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anchorhold_model::AccountNumber;
 use anchorhold_proto::v1;
 use encoding_rs::{UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 
@@ -44,8 +45,10 @@ pub struct Plan {
     layout: Layout,
     /// Names of optional fields that never hold such a value.
     misnamed: BTreeSet<String>,
-    /// Whether `{}` under `tags` stands among objects.
+    /// Whether `{}` or `{a=1}` under `tags` stands among objects.
     has_tag_objects: bool,
+    /// For latitude and longitude, the column that gives hemispheres in some rows and not in others.
+    hemispheres: [Option<String>; 2],
 }
 
 /// What is known of a file that was read to its end.
@@ -66,6 +69,15 @@ pub struct Survey {
     /// The digest that the file would have without `--encoding`, if that names an encoding which
     /// releases up to 0.8.0 chose unasked. Their checkpoints hold it.
     pub digest_without_encoding: Option<[u8; 32]>,
+    /// The digests that the file would have without the flags that this release may have asked for.
+    pub earlier_digests: Vec<[u8; 32]>,
+    /// Whether releases up to 0.8.0 read some of its rows differently.
+    pub has_changed_rules: bool,
+    /// Whether its positions are more often on Earth with latitude and longitude exchanged. Then the good
+    /// rows are wrong too.
+    pub is_swapped: bool,
+    /// The accounts that its rows were exported from.
+    pub accounts: BTreeSet<AccountNumber>,
 }
 
 /// Reads a file until it is known how to read it: once if it is clean.
@@ -93,7 +105,12 @@ pub fn survey<'a, T>(
                 next.marks = numbers.seen;
             }
             next.has_tag_objects |=
-                [Event::TagsObject, Event::EmptyBraces].iter().all(|it| findings.has_counted(*it));
+                [Event::TagsObject, Event::ListOrObject].iter().all(|it| findings.has_counted(*it));
+            for (planned, (name, is_lacking)) in
+                next.hemispheres.iter_mut().zip(&findings.hemispheres)
+            {
+                *planned = planned.take().or_else(|| name.clone().filter(|_| *is_lacking));
+            }
             next.misnamed.extend(findings.misnamed.keys().cloned());
         }
         if next == plan || passes == PASSES_MAX {
@@ -180,6 +197,7 @@ impl<'a> Reader<'a> {
         };
         let mut anchors = Anchors::new(columns, numbers);
         anchors.has_tag_objects = plan.has_tag_objects;
+        anchors.hemispheres.clone_from(&plan.hemispheres);
         anchors.findings.clues.keyed = keyed;
         Ok(Self { options, format, origin, text, records, anchors })
     }
@@ -229,7 +247,7 @@ impl<'a> Reader<'a> {
                 (line, xml.record(text, &mut anchors.findings))
             }
         };
-        let anchor = match record.and_then(|record| anchors.anchor(&record, line)) {
+        let anchor = match record.and_then(|record| anchors.anchor(record, line)) {
             Ok(anchor) => Ok(anchor),
             Err(Fault::Row { problem, hint }) if hint.is_empty() => Err(problem),
             Err(Fault::Row { problem, hint }) => Err(format!("{problem}; {hint}")),
@@ -253,11 +271,11 @@ impl<'a> Reader<'a> {
             notices.push("commas in numbers such as 1,5 are read as decimal marks".to_owned());
         }
         notices.extend(misnamed.iter().map(|(name, (field, first))| {
-            let effect = if *field == Field::Audience { ", so these anchors are public" } else { "" };
             let (name, field) = (shown(name), field.name());
-            format!("{name} stays a property: it never holds an anchor's {field} (it begins with {first}){effect}")
+            format!("{name} stays a property: it never holds an anchor's {field} (it begins with {first})")
         }));
         notices.extend(findings.notices());
+        let digest = |options: &Options| self.origin.digest(&options.fingerprint(self.format));
         Ok(Survey {
             plan,
             format: self.format,
@@ -266,6 +284,10 @@ impl<'a> Reader<'a> {
             notices,
             digest: self.digest(),
             digest_without_encoding: self.digest_without_encoding(),
+            earlier_digests: self.options.earlier_forms().iter().map(digest).collect(),
+            has_changed_rules: findings.has_changed_rules,
+            is_swapped: findings.orders[0] < findings.orders[1],
+            accounts: findings.accounts.clone(),
         })
     }
 }

@@ -20,6 +20,8 @@ pub(crate) struct Record<'a> {
     pub(crate) is_feature: bool,
     /// Whether it is from KML or GPX, whose geometries have heights above sea level.
     pub(crate) is_markup: bool,
+    /// Whether its values are the flags of a command, which mean what they say.
+    pub(crate) is_from_flags: bool,
     /// Meters that sea level lies above the ellipsoid there, if the record says so.
     pub(crate) geoid_height_m: Option<f64>,
 }

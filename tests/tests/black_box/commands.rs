@@ -237,7 +237,8 @@ async fn a_file_is_imported_once_and_comes_back_by_an_export() {
     // As other programs write it: everything on one line.
     let one_line = std::fs::read_to_string(&again).unwrap().replace('\n', "");
     std::fs::write(&again, one_line).unwrap();
-    assert_eq!(number(&shell.json(&["import", &again])["anchors"]), 1_199);
+    shell.fails(&["import", &again], USAGE, "--no-feature-maps");
+    assert_eq!(number(&shell.json(&["import", &again, "--no-feature-maps"])["anchors"]), 1_199);
     assert_ne!(exported(&shell, &path("copy.ndjson"), 1_199), lines, "they need their maps");
     let elsewhere = format!("--feature-maps={}", path("none"));
     shell.fails(&["import", &again, &elsewhere], USAGE, "there is no feature map");
@@ -362,7 +363,7 @@ async fn a_restore_says_how_many_changed_anchors_stay_without_their_feature_maps
     assert!(!restore().contains("anchor map put"), "it has its map");
     // Restored without its map, and then changed by somebody.
     assert!(shell.run(&["anchor", "rm", id]).status.success());
-    assert!(shell.run(&["import", &backup, "--keep-ids"]).status.success());
+    assert!(shell.run(&["import", &backup, "--keep-ids", "--no-feature-maps"]).status.success());
     shell.json(&["anchor", "put", "--id", id, "--property=open=yes"]);
     let said = restore();
     assert!(said.contains("for 1 anchor changed") && said.contains("anchor map put"), "{said}");

@@ -198,7 +198,7 @@ async fn lost_maps_cost_an_export_only_themselves_and_are_repaired_without_their
     shell.fails(&export, DAMAGED, &format!("{}: its feature map is lost", unsaved.id));
     let written = fs::read_to_string(&rows).unwrap();
     assert_eq!((written.lines().count(), written.matches("feature_map").count()), (131, 60));
-    shell.json(&["import", &rows, "--feature-maps", &maps, "--dry-run"]);
+    shell.json(&["import", &rows, "--feature-maps", &maps, "--keep-ids", "--dry-run"]);
 
     let before = shell.json(&["anchor", "get", &intact[0].id]);
     let repair = ["backup", "restore", &store, "--account", &account.name, "--maps-only"];

@@ -3,6 +3,7 @@
 //! How files are read is tested in `crates/files`.
 
 mod sorted;
+mod refusals;
 
 use std::fs;
 use std::io::Write as _;
@@ -57,7 +58,7 @@ impl Shell {
 
     /// The account's anchors without what the cluster sets, sorted.
     fn anchors(&self) -> Vec<String> {
-        without_ids(&self.run("export", b"", 0).0)
+        without_ids(&self.run("export --no-feature-maps", b"", 0).0)
     }
 
     fn progress_file(&self) -> PathBuf {
@@ -121,7 +122,7 @@ async fn standard_input_is_checked_imported_once_and_exported_with_gzip() {
 
     let anchors = shell.anchors();
     let other = Shell::new(&cluster, shell.directory).await;
-    assert!(other.run("import all.tsv.gz", b"", 0).1.contains("copies"));
+    assert_eq!(other.json("import all.tsv.gz", b"")["stored_before"], 0);
     assert_eq!(other.json("import all.tsv.gz", b"")["stored_before"], 1);
     assert_eq!(other.anchors(), anchors);
 }
@@ -129,6 +130,8 @@ async fn standard_input_is_checked_imported_once_and_exported_with_gzip() {
 #[tokio::test(flavor = "multi_thread")]
 async fn exports_and_checkpoints_of_every_release_are_imported_as_before() {
     let cluster = shared().await;
+    // The releases have exported the first account, whose own export would need a flag.
+    cluster.account(1).await.unwrap();
     for release in releases() {
         let shell = Shell::new(&cluster, unpack(&release)).await;
         let import = "import anchors.ndjson --feature-maps maps";
@@ -208,7 +211,13 @@ impl Shell {
     /// Runs an update. Returns the rows that were created, updated, unchanged and outdated, and what it said.
     #[track_caller]
     fn update(&self, flags: &str, input: &str) -> ([u64; 4], String) {
-        let (result, words) = self.run(&format!("import - --update{flags}"), input.as_bytes(), 0);
+        self.update_with_code(flags, input, 0)
+    }
+
+    #[track_caller]
+    fn update_with_code(&self, flags: &str, input: &str, code: i32) -> ([u64; 4], String) {
+        let (result, words) =
+            self.run(&format!("import - --update{flags}"), input.as_bytes(), code);
         let result: Value = serde_json::from_str(&result).unwrap();
         let keys = ["created", "updated", "unchanged", "outdated"];
         (keys.map(|key| result[key].as_u64().unwrap()), words)
@@ -233,7 +242,7 @@ async fn an_edited_export_undoes_no_later_write() {
 
     for (flags, expected) in [(" --dry-run", [1, 1, 0, 2]), ("", [1, 1, 0, 2]), ("", [0, 0, 2, 2])]
     {
-        let (counts, words) = shell.update(flags, &edited);
+        let (counts, words) = shell.update_with_code(flags, &edited, 5);
         assert_eq!(counts, expected, "{words}");
         let told = ["\"tap\" was changed", "\"sign\" was deleted", "--overwrite"];
         assert!(told.iter().all(|it| words.contains(it)) && !words.contains("copies"), "{words}");

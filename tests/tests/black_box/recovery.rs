@@ -117,7 +117,7 @@ fn stored(terminal: &Terminal) -> BTreeSet<String> {
         assert!(anchor["alias"].is_null() || anchor["audience"][0] == "creator", "{anchor}");
         anchor["id"].as_str().unwrap().to_owned()
     };
-    terminal.stdout("export").lines().map(id).collect()
+    terminal.stdout("export --no-feature-maps").lines().map(id).collect()
 }
 
 /// The word of a text that follows another.

@@ -77,6 +77,7 @@ pub(super) async fn salvage(run: &Run, failover: &FailoverEvent) -> anyhow::Resu
         let flags = [
             format!("--changed-since={}", prost_types::Timestamp::from(since)),
             format!("--timeout={}", CALL_DEADLINE.as_secs()),
+            "--no-feature-maps".to_owned(),
         ];
         let endpoints = nodes(run, failover).into_iter();
         let endpoints = endpoints.map(|node| url(node.client_address, run.driver.ca_file()));

@@ -35,10 +35,13 @@ pub struct ExportArgs {
     /// File format [default: detected from the file name, else ndjson]
     #[arg(long, value_parser = written_formats())]
     format: Option<FileFormat>,
-    /// Write the anchors' feature maps to this directory, for `import --feature-maps`; maps that
-    /// are already there are not fetched again
+    /// Write the anchors' feature maps to this directory; maps that are already there are not fetched
+    /// again [default: FILE.maps]
     #[arg(long, value_name = "DIR")]
     feature_maps: Option<PathBuf>,
+    /// Leave the feature maps out
+    #[arg(long, conflicts_with = "feature_maps")]
+    no_feature_maps: bool,
     #[command(flatten)]
     selection: Selection,
     /// Only anchors created or changed at this time or later: RFC 3339, or a duration ago such as 2h.
@@ -58,7 +61,7 @@ struct Exported {
     anchors: u64,
     file: String,
     format: FileFormat,
-    /// Anchors whose feature map is in the directory of `--feature-maps`.
+    /// Anchors whose feature map is in the directory of maps.
     feature_maps: u64,
     /// Anchors whose feature map was not exported.
     feature_maps_left_out: u64,
@@ -118,6 +121,10 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
         }
         None => (Box::new(std::io::stdout()), None),
     };
+    // What is no file may be standard output under another name, which must hold only anchors.
+    let file = target.as_ref().filter(|target| target.part.is_some());
+    let is_file = file.is_some();
+    let maps = maps.or(file.filter(|_| !args.no_feature_maps).map(|it| MapDir::beside(&it.path)));
     let Written { anchors, with_map: feature_maps, with_lost_map } = if path.is_some_and(is_gzip) {
         let mut packed = GzEncoder::new(out, Compression::fast());
         let counts = write(&client, &args, request, maps.as_ref(), format, &mut packed).await?;
@@ -126,15 +133,17 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
     } else {
         write(&client, &args, request, maps.as_ref(), format, &mut { out }).await?
     };
-    // What is no file may be standard output under another name, which must hold only anchors.
-    let is_file = target.as_ref().is_some_and(|target| target.part.is_some());
     target.map_or(Ok(()), Target::finish)?;
     tell(&format!("{} exported", counted(anchors, "anchor")));
-    match (counted(feature_maps, "feature map"), &args.feature_maps) {
+    match (counted(feature_maps, "feature map"), &maps) {
         _ if feature_maps == 0 => {}
-        (count, Some(dir)) => tell(&format!("{count} in {}", dir.display())),
+        (count, Some(maps)) => tell(&format!("{count} in {}", maps.dir().display())),
+        (count, None) if args.no_feature_maps => tell(&format!("{count} left out")),
+        // Only now, so that a pipeline which ignores the exit code gets no truncated list.
         (count, None) => {
-            tell(&format!("{count} left out: export them, too, by --feature-maps DIR"))
+            let problem = format!("the export has every anchor, but lacks {count}");
+            let next = "export to a file, give --feature-maps DIR, or give --no-feature-maps";
+            return Err(Failure::new(Exit::Usage, problem, next).into());
         }
     }
     if let Some(path) = path.filter(|_| is_file && context.output != Format::Table) {

@@ -27,7 +27,7 @@ use crate::transfer::checkpoint::{ImportIdentity, Ledger, was_begun_with_guess};
 use crate::transfer::map_dir::MapDir;
 use crate::transfer::reading::{HELP, ReadingArgs};
 use crate::transfer::report;
-use crate::transfer::send::{Sender, Sent};
+use crate::transfer::send::{Sender, Sent, begun_earlier};
 use crate::transfer::source::Source;
 use crate::transfer::update::{Changes, Updater};
 use crate::transfer::validate::{Scan, scan_sorting};
@@ -46,9 +46,15 @@ pub struct ImportArgs {
     /// A tag for every anchor; may be given several times
     #[arg(long)]
     tag: Vec<String>,
-    /// Read feature maps from this directory, written by `export --feature-maps`
+    /// Read feature maps from this directory, written by `export` [default: FILE.maps]
     #[arg(long, value_name = "DIR")]
     feature_maps: Option<PathBuf>,
+    /// Store the anchors without the feature maps that their rows name
+    #[arg(long, conflicts_with = "feature_maps")]
+    no_feature_maps: bool,
+    /// Store the account's own export again, as new anchors. Erasures do not apply to them
+    #[arg(long, conflicts_with_all = ["keep_ids", "update"])]
+    copy: bool,
     /// Restore an export: anchors keep their exported ids, and existing anchors are left unchanged.
     /// Sends the whole file each time
     #[arg(long)]
@@ -64,6 +70,9 @@ pub struct ImportArgs {
     /// With --update, also apply the rows of an export whose anchors were changed or deleted since
     #[arg(long, requires = "update")]
     overwrite: bool,
+    /// With --update, let an empty audience remove the stored one, which makes the anchor public
+    #[arg(long, requires = "update")]
+    make_public: bool,
     /// Skip invalid rows instead of rejecting the whole file
     #[arg(long)]
     skip_bad: bool,
@@ -140,16 +149,13 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     if !args.update || !args.skip_bad {
         report::check_rows(&source, &scanned, args.skip_bad)?;
     }
-    report::check_maps(&source, &scanned)?;
+    report::check_maps(&source, &scanned, args.no_feature_maps)?;
+    args.check_own_export(&context, &source, &scanned).await?;
     if args.dry_run && !args.update {
         return report::print_dry_run(context.output, &scanned, None);
     }
     let client = Client::connect(for_batches(context.client_config(1)?)).await?;
     let client = client.with_deadline(BATCH_DEADLINE);
-    if scanned.maps_left_out != 0 {
-        let count = counted(scanned.maps_left_out, "feature map");
-        tell(&format!("warning: {count} left out: --feature-maps DIR says where they are"));
-    }
     if args.update {
         return update(&context, client, &args, source, scanned).await;
     }
@@ -184,9 +190,6 @@ pub(crate) async fn run(args: ImportArgs) -> anyhow::Result<()> {
     let started = tokio::time::Instant::now();
     let sender = Sender::new(client, digest, args.parallel)?;
     let sender = sender.sorting(ledger.is_sorted());
-    if ledger.has_other_rules() {
-        sender.check_same_rows(&source, &scanned, &ledger).await?;
-    }
     let sent = sender.send(source.clone(), &scanned, Some(&mut ledger)).await;
     let sent = sent.map_err(|error| broken_off(error, &source, "imported"))?;
     ledger.note_complete()?;
@@ -219,8 +222,8 @@ async fn update(
     mut scanned: Scan,
 ) -> anyhow::Result<()> {
     let started = tokio::time::Instant::now();
-    let (parallel, overwrites) = (args.parallel, args.overwrite);
-    let updater = Updater { client: &client, source: &source, parallel, overwrites };
+    let (parallel, overwrites, makes_public) = (args.parallel, args.overwrite, args.make_public);
+    let updater = Updater { client: &client, source: &source, parallel, overwrites, makes_public };
     let mut compared = updater.pass(&scanned, false).await?;
     let (rows, mut changes) = (scanned.rows, compared.changes);
     for notice in compared.remarks.notices() {
@@ -239,10 +242,10 @@ async fn update(
         compared = applied.map_err(|error| broken_off(error, &source, "imported"))?;
         changes = compared.changes;
     }
-    report::tell_outdated(&source, &compared);
     if args.dry_run {
         scanned.rows -= changes.outdated;
-        return report::print_dry_run(context.output, &scanned, Some(changes));
+        report::print_dry_run(context.output, &scanned, Some(changes))?;
+        return report::check_outdated(&source, &compared);
     }
     if changes.created == rows {
         lay_out(context, &client, &scanned, args.shards).await?;
@@ -250,7 +253,8 @@ async fn update(
     if changes.created != 0 {
         let sender = Sender::new(client, rand::random(), parallel)?.by_alias();
         let sender = sender.sorting(args.sorts(&scanned));
-        let created = sender.without(compared.deleted).send(source.clone(), &scanned, None).await;
+        let deleted = std::mem::take(&mut compared.deleted);
+        let created = sender.without(deleted).send(source.clone(), &scanned, None).await;
         let created = created.map_err(|error| broken_off(error, &source, "imported"))?;
         changes.created = created.rows.saturating_sub(created.stored_before + created.expired);
     }
@@ -267,7 +271,8 @@ async fn update(
         facts.push(("rows left out", thousands(imported.rows_skipped)));
         facts.push(("time", format!("{:.2} s", imported.seconds)));
         output::facts(&facts)
-    })
+    })?;
+    report::check_outdated(&source, &compared)
 }
 
 /// Sends everything: what is there already stays as it is, so nothing need be remembered.
@@ -322,8 +327,42 @@ impl ImportArgs {
             updates: self.update,
             ..Mapping::default()
         });
-        let maps = self.feature_maps.as_deref().map(MapDir::open);
-        Ok(Source { maps, ..Source::of_path(&self.file, options)? })
+        let source = Source::of_path(&self.file, options)?;
+        let maps = self.feature_maps.as_deref().map(MapDir::open).or(source.maps);
+        Ok(Source { maps: maps.filter(|_| !self.no_feature_maps), ..source })
+    }
+
+    /// Refuses the account's own export, unless a flag says what is to become of it.
+    async fn check_own_export(
+        &self,
+        context: &Context,
+        source: &Source,
+        scanned: &Scan,
+    ) -> anyhow::Result<()> {
+        let accounts = &scanned.survey.accounts;
+        if self.keep_ids || self.update || self.copy || accounts.is_empty() {
+            return Ok(());
+        }
+        let account = match context.client().await {
+            Ok(client) => account_of(&client)?,
+            // A dry run works without a cluster.
+            Err(error) if self.dry_run => {
+                tell(&format!("not checked whether this is the account's own export: {error:#}"));
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+        if !accounts.contains(&account) {
+            return Ok(());
+        }
+        let problem = format!(
+            "{} is an export of account {}, as is the key, so its anchors may be doubled and erased \
+             ones may return; nothing was imported",
+            source.name, account.0
+        );
+        let next = "give --keep-ids to restore missing anchors, --update to apply edits, or --copy to \
+                    store them as new anchors";
+        Err(Failure::new(Exit::Usage, problem, next).into())
     }
 
     /// Whether a new import is sorted. One with `--keep-ids` never is: an export is in order.
@@ -341,10 +380,17 @@ impl ImportArgs {
     ) -> anyhow::Result<(Ledger, [u8; 32])> {
         let current = identity(context.cluster_id().await?, account_of(client)?, scanned);
         let with = |digest: &[u8; 32]| ImportIdentity { digest: to_hex(digest), ..current.clone() };
+        let path = |digest: &[u8; 32]| self.progress_path(source, &with(digest));
+        let was_begun = |digest: &[u8; 32]| was_begun_with_guess(&path(digest), &with(digest));
         // An import that began with a guessed encoding goes on under its digest of then.
-        let earlier = scanned.survey.digest_without_encoding.filter(|digest| {
-            was_begun_with_guess(&self.progress_path(source, &with(digest)), &with(digest))
-        });
+        let earlier = scanned.survey.digest_without_encoding.filter(was_begun);
+        // Any other new flag makes another import, and that of a pipe would get a new progress file.
+        let other = scanned.survey.earlier_digests.iter().find(|digest| was_begun(digest));
+        if let Some(other) =
+            other.filter(|_| earlier.is_none() && !was_begun(&scanned.survey.digest))
+        {
+            return Err(begun_earlier(source, &path(other)).into());
+        }
         let digest = earlier.unwrap_or(scanned.survey.digest);
         let identity = with(&digest).with_order(self.sorts(scanned));
         Ok((Ledger::open(&self.progress_path(source, &identity), &identity)?, digest))

@@ -35,6 +35,17 @@ impl MapDir {
         Ok(Self(dir.to_owned()))
     }
 
+    /// The directory that belongs to a file of anchors by default: `FILE.maps`. Its first map makes it.
+    pub(crate) fn beside(file: &Path) -> Self {
+        let mut dir = file.as_os_str().to_owned();
+        dir.push(".maps");
+        Self(dir.into())
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.0
+    }
+
     fn path(&self, sha256: &[u8]) -> PathBuf {
         self.0.join(to_hex(sha256))
     }
@@ -70,7 +81,7 @@ impl MapDir {
             ..Default::default()
         };
         if self.problem(&summary).is_some() {
-            let path = self.path(&sha256);
+            let path = Self::create(&self.0)?.path(&sha256);
             // Whoever breaks this off leaves no half of a map under its name. Two may write the same.
             let number = PARTS.fetch_add(1, Ordering::Relaxed);
             let part = path.with_extension(format!("{}-{number}.part", std::process::id()));

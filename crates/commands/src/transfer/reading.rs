@@ -5,6 +5,7 @@ use anchorhold_files::{
 };
 use clap::Args;
 use encoding_rs::Encoding;
+use prost_types::Timestamp;
 
 use crate::anchor::query::pair;
 
@@ -13,15 +14,15 @@ pub(super) const HELP: &str = "\
 Columns (CSV), members (NDJSON) and properties (GeoJSON) with these names are an anchor's parts:
   latitude|lat, longitude|lon|lng|long degrees, WGS84
   height_m|height|altitude|elevation   meters above the WGS84 ellipsoid, not above sea level
-  geometry|wkt                         instead: a point as WKT, GeoJSON or a pair of numbers
+  geometry|wkt                         instead: a point as WKT, GeoJSON, an object or a pair of numbers
   space, x_m, y_m, z_m                 instead: a position in a local space
   orientation                          unit quaternion [x, y, z, w]
   horizontal_accuracy_m, vertical_accuracy_m, quality, creator
-  expire_time                          such as 2027-01-31T12:00:00Z
+  expire_time                          such as 2027-01-31T12:00:00Z; without an offset it needs --time-zone
   tags                                 text with ';' between, or a list
   audience                             `creator` and `group:NAME`, written as tags are or with commas
   properties                           a JSON object
-  feature_map                          as `export` writes it, for --feature-maps
+  feature_map                          as `export` writes it; the map itself is in FILE.maps
   alias                                your own unique id; only in an export, or by --column alias=NAME
 Case and blanks or brackets between the words do not count: `Height (m)` is height_m.
 Everything else becomes a property under its own name; empty values are left out. Rename by
@@ -29,7 +30,8 @@ Everything else becomes a property under its own name; empty values are left out
 The delimiter, decimal commas, title rows and gzip are detected. Text must be UTF-8, or UTF-16 with
 a byte-order mark, unless --encoding or an XML declaration names its encoding. GeoJSON positions
 come from the geometry, which must be a Point. KML and KMZ give their placemarks, and GPX its
-waypoints. `--dry-run -o json` shows what would be stored.
+waypoints; their heights are converted from sea level.
+`--dry-run -o json` shows what would be stored.
 
 Anchors get new ids, unless --keep-ids restores those of an export. Ids begin with the account's
 number: a new cluster's account needs the same one (`account create NAME --number N`), or --renumber.
@@ -66,11 +68,21 @@ pub(super) struct ReadingArgs {
     #[arg(long, value_enum, value_name = "UNIT", help_heading = HEADING)]
     height_unit: Option<HeightUnit>,
     /// For heights above sea level: how far that lies above the WGS84 ellipsoid there; it is added to them
+    /// [default: by EGM96 for KML and GPX, else 0]
     #[arg(long, value_name = "METERS", allow_hyphen_values = true, value_parser = geoid_height, help_heading = HEADING)]
     geoid_height: Option<f64>,
     /// Heights that mean unknown, such as -9999
     #[arg(long, value_name = "NUMBER,...", value_delimiter = ',', allow_hyphen_values = true, value_parser = number, help_heading = HEADING)]
     no_data_height: Vec<String>,
+    /// Store the position 0, 0 and heights such as -9999, which are otherwise bad rows
+    #[arg(long, help_heading = HEADING)]
+    keep_placeholders: bool,
+    /// Read longitudes from 0 to 360: subtract 360 from those above 180
+    #[arg(long, help_heading = HEADING)]
+    wrap_longitudes: bool,
+    /// The offset of times that have none: UTC, or such as +09:00
+    #[arg(long, value_name = "OFFSET", allow_hyphen_values = true, value_parser = utc_offset_s, help_heading = HEADING)]
+    time_zone: Option<i64>,
     /// JSON: the list of rows or the object that has them under their ids, such as data.stations, or . for
     /// the values at the top. GPX: wpt, rtept or trkpt [default: detected; wpt]
     #[arg(long, value_name = "PATH", help_heading = HEADING)]
@@ -108,6 +120,14 @@ fn geoid_height(text: &str) -> Result<f64, String> {
         .ok_or_else(|| format!("must be meters from -{GEOID_HEIGHT_M_MAX} to {GEOID_HEIGHT_M_MAX}"))
 }
 
+fn utc_offset_s(text: &str) -> Result<i64, &'static str> {
+    let is_utc = ["UTC", "Z"].iter().any(|name| name.eq_ignore_ascii_case(text));
+    let offset = if is_utc { "+00:00" } else { text };
+    let epoch = format!("1970-01-01T00:00:00{offset}").parse::<Timestamp>().ok();
+    let epoch = epoch.filter(|_| offset.starts_with(['+', '-']));
+    epoch.map(|it| -it.seconds).ok_or("must be UTC, or an offset such as +09:00 or -05:00")
+}
+
 impl ReadingArgs {
     /// What the flags say, added to `mapping`.
     pub(super) fn options(&self, mapping: Mapping) -> Options {
@@ -130,6 +150,9 @@ impl ReadingArgs {
             ignores_crs: self.ignore_crs,
             list: self.list.clone(),
             no_data_heights: self.no_data_height.clone(),
+            keeps_placeholders: self.keep_placeholders,
+            wraps_longitudes: self.wrap_longitudes,
+            utc_offset_s: self.time_zone,
             ..mapping
         };
         Options { format: self.format, dialect, mapping }

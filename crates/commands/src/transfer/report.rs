@@ -70,6 +70,15 @@ pub(super) fn check_rows(source: &Source, scanned: &Scan, may_skip: bool) -> any
     if shown < scanned.bad_rows {
         tell(&format!("... and {}", counted(scanned.bad_rows - shown, "more bad row")));
     }
+    if scanned.survey.is_swapped {
+        let problem = "latitude and longitude seem swapped, so the rows that are in range would be \
+                       misplaced; nothing was imported";
+        let next = match source.options.mapping.swaps_lat_lon {
+            true => "leave out --swap-lat-lon, or mend the rows that are out of range",
+            false => "give --swap-lat-lon, or mend the rows that are out of range",
+        };
+        return Err(Failure::new(Exit::Usage, problem, next).into());
+    }
     if scanned.bad_rows == 0 || may_skip {
         return Ok(());
     }
@@ -79,29 +88,38 @@ pub(super) fn check_rows(source: &Source, scanned: &Scan, may_skip: bool) -> any
     Err(Failure::new(Exit::Usage, problem, "mend them, or leave them out by --skip-bad").into())
 }
 
-/// Names the rows of an export that an update does not apply.
-pub(super) fn tell_outdated(source: &Source, compared: &Compared) {
+/// Names the rows of an export that an update does not apply, and fails if there are any.
+pub(super) fn check_outdated(source: &Source, compared: &Compared) -> anyhow::Result<()> {
     for (line, problem) in compared.outdated.iter().take(BAD_ROWS_SHOWN) {
         tell(&format!("{}:{line}: {problem}", source.name));
     }
-    if compared.changes.outdated != 0 {
-        tell(&format!(
-            "warning: {} not applied: the etag is outdated, so that would undo later writes; edit a \
-             new export, or give --overwrite",
-            counted(compared.changes.outdated, "row")
-        ));
+    if compared.changes.outdated == 0 {
+        return Ok(());
     }
+    let count = counted(compared.changes.outdated, "row");
+    let problem =
+        format!("{count} not applied: the etag is outdated, so that would undo later writes");
+    Err(Failure::new(Exit::Conflict, problem, "edit a new export, or give --overwrite").into())
 }
 
-/// Refuses a file whose feature maps are not all there.
-pub(super) fn check_maps(source: &Source, scanned: &Scan) -> anyhow::Result<()> {
+/// Refuses a file whose feature maps are not all there, unless they may be left out.
+pub(super) fn check_maps(source: &Source, scanned: &Scan, may_skip: bool) -> anyhow::Result<()> {
+    if scanned.maps_left_out != 0 && !may_skip {
+        let count = counted(scanned.maps_left_out, "feature map");
+        let dir =
+            if source.is_pipe { "of maps".to_owned() } else { format!("{}.maps", source.name) };
+        let problem =
+            format!("the rows name {count}, and there is no directory {dir}; nothing was imported");
+        let next = "name their directory with --feature-maps DIR, or give --no-feature-maps";
+        return Err(Failure::new(Exit::Usage, problem, next).into());
+    }
     if scanned.maps_missing.is_empty() {
         return Ok(());
     }
     for (line, problem) in scanned.maps_missing.iter().take(BAD_ROWS_SHOWN) {
         tell(&format!("{}:{line}: {problem}", source.name));
     }
-    let next = "complete the directory, or import without --feature-maps and give them later";
+    let next = "complete the directory, or import with --no-feature-maps and give them later";
     Err(Failure::new(Exit::Usage, "feature maps are missing; nothing was imported", next).into())
 }
 

@@ -1,6 +1,7 @@
 //! The second pass: sends the rows in batches, several at once.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -178,7 +179,12 @@ impl Sender {
         ledger: Option<&'a mut Ledger>,
     ) -> LocalBoxFuture<'a, anyhow::Result<Sent>> {
         // Boxed, or the demo would compile it without optimization.
-        Box::pin(self.send_batches(source, scanned, ledger))
+        Box::pin(async move {
+            if let Some(ledger) = ledger.as_deref().filter(|it| it.has_other_rules()) {
+                self.check_same_rows(&source, scanned, ledger).await?;
+            }
+            self.send_batches(source, scanned, ledger).await
+        })
     }
 
     async fn send_batches(
@@ -254,17 +260,20 @@ impl Sender {
         Ok(sent)
     }
 
-    /// Checks that an earlier release has put the same rows into its batches. It left out rows that are
-    /// good by the present rules; then all later rows have other request ids, and would be stored twice.
+    /// Checks that an earlier release has put the same rows into its batches. If it took other rows
+    /// for good, all later rows have other request ids, and would be stored twice.
     ///
     /// # Errors
     /// If the last batch that it stored holds other rows, or that cannot be told.
-    pub(crate) async fn check_same_rows(
+    async fn check_same_rows(
         &self,
         source: &Arc<Source>,
         scanned: &Scan,
         ledger: &Ledger,
     ) -> anyhow::Result<()> {
+        if scanned.survey.has_changed_rules && !ledger.is_new() {
+            return Err(begun_earlier(source, ledger.path()).into());
+        }
         let Some(last) = ledger.last_done() else { return Ok(()) };
         let (mut batches, reader) = batches::read(source, scanned, self.order.clone());
         while let Some(batch) = batches.recv().await {
@@ -279,14 +288,7 @@ impl Sender {
         }
         drop(batches);
         reader.await??;
-        let problem = format!(
-            "an earlier release began to import {} and left out other rows than this one does; \
-             continuing could store anchors twice",
-            source.name
-        );
-        let next =
-            "finish the import with that release, or delete its anchors and its progress file";
-        Err(Failure::new(Exit::Conflict, problem, next).into())
+        Err(begun_earlier(source, ledger.path()).into())
     }
 
     /// Sends the first batch of a new import before the others. Nodes answer a repeated request with what
@@ -552,6 +554,20 @@ impl Batch {
         let hash: [u8; 32] = hasher.finalize().into();
         hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
+}
+
+/// Refuses to continue the import that an earlier release has noted in this progress file.
+pub(super) fn begun_earlier(source: &Source, progress: &Path) -> Failure {
+    let problem = format!(
+        "an earlier release began to import {} and read its rows differently; continuing could \
+         store anchors twice",
+        source.name
+    );
+    let next = format!(
+        "finish the import with that release, or delete its anchors and its progress file {}",
+        progress.display()
+    );
+    Failure::new(Exit::Conflict, problem, next)
 }
 
 /// The feature maps that rows of a batch are to have, with their lines, by number in the batch.

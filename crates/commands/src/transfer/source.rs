@@ -27,6 +27,7 @@ pub struct Source {
 
 impl Source {
     /// A file or a named pipe; `-` is standard input. Its name tells the format unless `options` does.
+    /// A file's feature maps are in `FILE.maps`, if that exists.
     ///
     /// # Errors
     /// If it is something else, or a pipe's temporary file cannot be made.
@@ -51,8 +52,11 @@ impl Source {
             }
             Ok(_) | Err(_) => {
                 let path = path.to_owned();
+                // `export` follows a symbolic link, and writes the maps beside its target.
+                let names = [path.clone()].into_iter().chain(path.canonicalize());
+                let maps = names.map(|it| MapDir::beside(&it)).find(|it| it.dir().is_dir());
                 let open = move || Ok(Box::new(File::open(&path)?) as Box<dyn Input>);
-                Ok(Self { name, options, maps: None, is_pipe: false, open: Box::new(open) })
+                Ok(Self { name, options, maps, is_pipe: false, open: Box::new(open) })
             }
         }
     }

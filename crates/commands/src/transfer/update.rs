@@ -73,8 +73,6 @@ struct Row {
 enum Outcome {
     Missing,
     Updated,
-    /// Updated, and it had an audience and has none now.
-    MadePublic,
     Unchanged,
     Expired,
     Outdated,
@@ -95,6 +93,8 @@ pub(super) struct Updater<'a> {
     pub(super) parallel: usize,
     /// Whether the etags of an export are ignored.
     pub(super) overwrites: bool,
+    /// Whether an empty audience removes the stored one.
+    pub(super) makes_public: bool,
 }
 
 impl Compared {
@@ -106,10 +106,6 @@ impl Compared {
         match outcome {
             Outcome::Missing => self.changes.created += 1,
             Outcome::Updated => self.changes.updated += 1,
-            Outcome::MadePublic => {
-                self.changes.updated += 1;
-                self.remarks.note_made_public(row);
-            }
             Outcome::Unchanged => self.changes.unchanged += 1,
             Outcome::Expired => self.expired += 1,
             Outcome::Outdated => {
@@ -264,7 +260,13 @@ impl Updater<'_> {
                 Ok(differs) => differs,
                 Err(problem) => return Ok(Outcome::Bad(problem)),
             };
-            let is_made_public = new.audience.is_empty() && !old.audience.is_empty();
+            if new.audience.is_empty() && !old.audience.is_empty() && !self.makes_public {
+                return Ok(Outcome::Bad(format!(
+                    "the empty audience would make {} public; give --make-public, or keep the \
+                     stored audiences with --column audience=",
+                    in_quotes(&old.alias)
+                )));
+            }
             let mut paths = vec!["*".to_owned()];
             paths.extend((new.audience != old.audience).then(|| "audience".to_owned()));
             let update_mask = Some(prost_types::FieldMask { paths });
@@ -286,7 +288,7 @@ impl Updater<'_> {
                     v1::SetFeatureMapRequest { id: old.id, feature_map, ..Default::default() };
                 self.client.set_feature_map(request).await?;
             }
-            return Ok(if is_made_public { Outcome::MadePublic } else { Outcome::Updated });
+            return Ok(Outcome::Updated);
         }
         bail!("others keep changing the anchor")
     }

@@ -39,7 +39,18 @@ impl<'r> Fields<'r, '_> {
             (Some(latitude), Some(longitude), None, None, None, None) => {
                 let degrees = self.on_earth(latitude, longitude)?;
                 let (latitude_deg, longitude_deg) = self.signed(degrees, cells)?;
+                let is_wrapped = 180.0 < longitude_deg.abs();
+                let longitude_deg = if is_wrapped {
+                    longitude_deg - 360.0_f64.copysign(longitude_deg)
+                } else {
+                    longitude_deg
+                };
                 self.note_tilt(orientation);
+                let point = point.map(|point| Point {
+                    latitude: latitude_deg,
+                    longitude: longitude_deg,
+                    ..point
+                });
                 let height_m = self.height_m(point)?;
                 self.events.push(if height_m.is_some() { Event::Height } else { Event::NoHeight });
                 self.coverage.height_m = height_m;
@@ -102,28 +113,45 @@ impl<'r> Fields<'r, '_> {
         let is_swapped = self.columns.mapping.swaps_lat_lon;
         let (latitude, longitude) = if is_swapped { (second, first) } else { (first, second) };
         self.refuse_totals([latitude.1, longitude.1])?;
+        let most = if self.columns.mapping.wraps_longitudes { 360.0 } else { 180.0 };
         let checked = within(latitude, -90.0..=90.0)
-            .and_then(|latitude| Ok((latitude, within(longitude, -180.0..=180.0)?)));
+            .and_then(|latitude| Ok((latitude, within(longitude, -most..=most)?)));
         let (north, east) = (latitude.1.abs(), longitude.1.abs());
-        if north == 0.0 && east == 0.0 {
+        if north == 0.0 && east == 0.0 && !self.has_real_placeholders() {
+            if !Field::DEGREES.iter().all(|field| self.columns.is_given(*field)) {
+                return Err(self.findings.doubt(
+                    "latitude and longitude are both 0, which often means unknown",
+                    "if the position is real, name both with --column, or give --keep-placeholders",
+                ));
+            }
             self.events.push(Event::NullIsland);
+        }
+        let fits_swapped = north <= most && east <= 90.0;
+        if checked.is_ok() != fits_swapped {
+            self.findings.orders[usize::from(fits_swapped)] += 1;
         }
         checked.map_err(|fault| {
             fault.or_hint(|| {
-                if north <= 180.0 && east <= 90.0 {
-                    self.findings.count_with(Event::Swapped, self.line, String::new);
+                if fits_swapped && is_swapped {
+                    "if latitude and longitude are not swapped, leave out --swap-lat-lon"
+                } else if fits_swapped {
                     "if latitude and longitude are swapped, give --swap-lat-lon"
                 } else if 360.0 < north && 360.0 < east {
                     "projected coordinates need `ogr2ogr -s_srs EPSG:CODE -t_srs EPSG:4326`; or a \
                      spreadsheet has dropped the decimal marks"
-                } else if north <= 90.0 && (180.0..=360.0).contains(&longitude.1) {
-                    "subtract 360 from longitudes above 180"
+                } else if north <= 90.0 && east <= 360.0 {
+                    "if longitudes run from 0 to 360, give --wrap-longitudes"
                 } else {
                     ""
                 }
                 .to_owned()
             })
         })
+    }
+
+    /// Whether the position 0, 0 and heights such as -9999 mean what they say.
+    fn has_real_placeholders(&self) -> bool {
+        self.is_export || self.record.is_from_flags || self.columns.mapping.keeps_placeholders
     }
 
     /// Refuses a spreadsheet's row of totals, which may well be a place on Earth. Its label is not enough
@@ -190,11 +218,14 @@ impl<'r> Fields<'r, '_> {
         let (height_m, geoid_height_m) = match (of_column, of_point) {
             (Some(height_m), _) => (height_m, given_m),
             (None, Some(height)) => {
-                let geoid_height_m = self.record.geoid_height_m.or(given_m);
-                if self.record.is_markup && geoid_height_m.is_none() {
-                    self.events.push(Event::AboveSeaLevel);
-                }
-                (self.checked_height(("height_m", in_meters(height)), height)?, geoid_height_m)
+                let height_m = self.checked_height(("height_m", in_meters(height)), height)?;
+                let known_m = self.record.geoid_height_m.or(given_m);
+                let of_model = || {
+                    let point = point.filter(|_| self.record.is_markup)?;
+                    self.findings.has_changed_rules = true;
+                    Some(self.geoid.height_m([point.latitude, point.longitude]))
+                };
+                (height_m, known_m.or_else(of_model))
             }
             (None, None) => return Ok(None),
         };
@@ -207,9 +238,14 @@ impl<'r> Fields<'r, '_> {
 
     /// `written` is the height in the file's unit.
     fn checked_height(&mut self, height_m: Named<'_>, written: f64) -> Result<f64, Fault> {
-        if let Some(marker) = NO_DATA_HEIGHTS.iter().position(|marker| *marker == written) {
-            self.findings
-                .count_with(Event::NoDataHeight(marker), self.line, || written.to_string());
+        if NO_DATA_HEIGHTS.contains(&written) && !self.has_real_placeholders() {
+            return Err(self.findings.doubt(
+                format!("the height is {written}, which often means unknown"),
+                format!(
+                    "--no-data-height={written} reads it as no height, and --keep-placeholders as a \
+                     real one"
+                ),
+            ));
         }
         within(height_m, HEIGHTS_M).map_err(|fault| match written {
             ..=-32_767.0 => {

@@ -3,7 +3,6 @@
 use super::{Cell, Fields};
 use crate::columns::{Role, Shape};
 use crate::error::{Fault, quoted, shown};
-use crate::findings::Event;
 use crate::hemisphere;
 use crate::names::Field;
 
@@ -20,9 +19,11 @@ impl Fields<'_, '_> {
         }
         let mut degrees = [latitude, longitude];
         let mut is_signed = cells.map(|cell| cell.is_some_and(|it| has_side(it.1.as_str())));
-        let mut unknown = None;
+        // For each axis, the column that names a hemisphere, that is empty, or that has another word.
+        let [mut named, mut empty, mut unknown] = [[None::<&str>; 2]; 3];
         for ((name, value), role) in self.record.cells.iter().zip(self.roles) {
             let Role::Hemisphere(own) = *role else { continue };
+            let name: &str = name;
             let fault = |problem: &str| {
                 let (name, text) = (shown(name), quoted(value.as_str()));
                 let hint = format!("if the degrees have their signs, give --drop {name}");
@@ -33,8 +34,13 @@ impl Fields<'_, '_> {
             }
             let sides = hemisphere::sides(value.as_str());
             let axis = own.map(|field| usize::from((field == Field::Longitude) != is_swapped));
-            if sides.is_empty() && axis.is_some_and(|it| !is_signed[it] && 0.0 < degrees[it]) {
-                unknown = unknown.or(Some(name));
+            if let Some(axis) = axis.filter(|_| sides.is_empty()) {
+                // A column such as `ref_lat` or `lat_ref` may hold numbers, or a datum such as WGS84.
+                match value.as_str().trim() {
+                    "" => empty[axis] = Some(name),
+                    text if text != "-1" && text.contains(|it: char| it.is_ascii_digit()) => {}
+                    _ => unknown[axis] = Some(name),
+                }
             }
             for (field, is_negative) in sides {
                 if !is_swapped && own.is_some_and(|own| own != field) {
@@ -48,11 +54,27 @@ impl Fields<'_, '_> {
                     }
                     degrees[axis] = -number;
                 }
-                is_signed[axis] = true;
+                (is_signed[axis], named[axis]) = (true, Some(name));
             }
         }
-        if let Some(name) = unknown {
-            self.findings.count_with(Event::NoHemisphere, self.line, || shown(name));
+        let mut lacking = None;
+        for (axis, field) in Field::DEGREES.into_iter().enumerate() {
+            let (column, is_lacking) = &mut self.findings.hemispheres[axis];
+            let name = named[axis].or(empty[axis].filter(|_| named != [None; 2]));
+            *column = column.take().or_else(|| name.map(str::to_owned));
+            if !is_signed[axis] && 0.0 < degrees[axis] {
+                *is_lacking = true;
+                let name = unknown[axis].or(self.hemispheres[axis].as_deref());
+                lacking = lacking.or(name.map(|name| (shown(name), field.name())));
+            }
+        }
+        if let Some((name, field)) = lacking {
+            return Err(self.findings.doubt(
+                format!("{name} names no hemisphere for the {field}"),
+                format!(
+                    "write N, S, E or W there; if the degrees have their signs, give --drop {name}"
+                ),
+            ));
         }
         Ok((degrees[0], degrees[1]))
     }

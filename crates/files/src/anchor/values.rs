@@ -7,7 +7,7 @@ use anchorhold_proto::convert::links_from_wire;
 use anchorhold_proto::{limits, v1};
 use prost_types::Timestamp;
 
-use super::list;
+use super::{list, sql_list};
 use crate::error::{Fault, quoted, shown};
 use crate::names::Field;
 use crate::number::Numbers;
@@ -28,6 +28,7 @@ pub(super) fn is_meant_as(field: Field, value: &Value<'_>) -> Option<bool> {
     let text = value.as_str().trim();
     let number = || Numbers::default().parse(text, true).ok();
     Some(match field {
+        Field::ExpireTime if is_not_available(value) => return None,
         Field::Height | Field::HorizontalAccuracy | Field::VerticalAccuracy | Field::ExpireTime => {
             text.chars().any(char::is_numeric)
         }
@@ -37,12 +38,12 @@ pub(super) fn is_meant_as(field: Field, value: &Value<'_>) -> Option<bool> {
         Field::Orientation | Field::Properties | Field::FeatureMap => text.starts_with(['[', '{']),
         // Not a dictionary of Python, nor PostgreSQL's hstore.
         Field::Tags if text.starts_with("{'") || text.contains("\"=>\"") => {
-            value.object().is_some()
+            value.object().is_some() || sql_list::map(text).is_some()
         }
         Field::Tags => true,
         Field::Links => text.starts_with('[') && text.contains("anchor_id"),
-        Field::Audience => super::audience::is_meant(value),
-        Field::Latitude
+        Field::Audience
+        | Field::Latitude
         | Field::Longitude
         | Field::Geometry
         | Field::X
@@ -103,7 +104,12 @@ pub(super) fn unit_quaternion(
     Err(Fault::row(format!("{} has the norm {norm:.4}, not 1", described())))
 }
 
-pub(super) fn time(name: &str, value: &Value<'_>) -> Result<Timestamp, Fault> {
+/// `None` if neither the time nor `utc_offset_s` says its offset from UTC.
+pub(super) fn time(
+    name: &str,
+    value: &Value<'_>,
+    utc_offset_s: Option<i64>,
+) -> Result<Option<Timestamp>, Fault> {
     let mut text = value.as_str().trim().to_owned();
     // An offset such as +0100 needs its colon.
     if let [.., _, b'+' | b'-', b'0'..=b'9', b'0'..=b'9', b'0'..=b'9', b'0'..=b'9'] =
@@ -112,14 +118,16 @@ pub(super) fn time(name: &str, value: &Value<'_>) -> Result<Timestamp, Fault> {
     {
         text.insert(text.len() - 2, ':');
     }
-    text.parse().map_err(|_| {
+    let time: Timestamp = text.parse().map_err(|_| {
         let (name, text) = (shown(name), quoted(value.as_str()));
         Fault::row(format!("{name} {text} is not a time such as 2027-01-31T12:00:00Z"))
-    })
+    })?;
+    let offset_s = if has_time_zone(&text) { Some(0) } else { utc_offset_s };
+    Ok(offset_s.map(|it| Timestamp { seconds: time.seconds.saturating_sub(it), ..time }))
 }
 
 /// Whether a time says its offset from UTC.
-pub(super) fn has_time_zone(time: &str) -> bool {
+fn has_time_zone(time: &str) -> bool {
     time.trim().get("2027-01-31".len()..).is_some_and(|rest| rest.contains(['Z', 'z', '+', '-']))
 }
 

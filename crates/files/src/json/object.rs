@@ -1,5 +1,6 @@
 //! One JSON object as a record: a GeoJSON feature, a bare geometry, or named values.
 
+use super::extended;
 use crate::columns::{Columns, Fallback};
 use crate::error::{Fault, quoted, shown};
 use crate::findings::{Event, Findings};
@@ -34,7 +35,8 @@ const FEATURE_MEMBERS: [&str; 7] =
 /// update, an alias is as good.
 pub(super) fn has_position(json: &str, columns: &Columns<'_>) -> bool {
     let mut findings = Findings::default();
-    let is_named = match record(json, 1, columns, &mut findings) {
+    let plain = extended::unwrapped(json, columns.mapping);
+    let is_named = match record(plain.as_deref().unwrap_or(json), 1, columns, &mut findings) {
         Ok(record) => {
             let names = names_of(&record.cells);
             record.geometry.is_some()

@@ -58,13 +58,63 @@ fn feet_are_never_taken_for_meters() {
 
 #[test]
 fn swapped_and_projected_coordinates_are_named() {
-    csv("lat,lon\n139,35\n8,47\n")
-        .gives(&["2! --swap-lat-lon", "3: 8 47 0"])
-        .says("the other rows are too")
-        .mapping(|it| it.swaps_lat_lon = true)
-        .gives(&["2: 35 139 0", "3: 47 8 0"]);
+    let is_swapped = |file: crate::File| file.read().unwrap().1.is_swapped;
+    let swap = |it: &mut Mapping| it.swaps_lat_lon = true;
+    let text = "lat,lon\n139,35\n8,47\n";
+    assert!(is_swapped(csv(text).gives(&["2! give --swap-lat-lon", "3: 8 47 0"])));
+    assert!(!is_swapped(csv(text).mapping(swap).gives(&["2: 35 139 0", "3: 47 8 0"])));
+    assert!(is_swapped(csv("lat,lon\n35,139\n").mapping(swap).gives(&["2! leave out --swap"])));
+    // As many rows are on Earth only as they are written.
+    assert!(!is_swapped(csv(format!("{text}35,139\n"))));
     csv("X,Y\n2683000,1248000\n").gives(&["2! projected"]);
-    csv("lat,lon\n0,0\n").says("both 0");
+}
+
+#[test]
+fn the_position_zero_is_a_bad_row_unless_the_flags_ask_for_it() {
+    csv("lat,lon\n0,0\n0,1\n")
+        .gives(&["2! both 0", "3: 0 1 0"])
+        .column("latitude", "lat")
+        .gives(&["2! name both with --column", "3: 0 1 0"])
+        .column("longitude", "lon")
+        .gives(&["2: 0 0 0", "3: 0 1 0"])
+        .says("both 0");
+    ndjson(r#"{"type":"Point","coordinates":[0,0]}"#)
+        .gives(&["1! --keep-placeholders"])
+        .mapping(|it| it.keeps_placeholders = true)
+        .gives(&["1: 0 0 0"]);
+}
+
+#[test]
+fn an_export_and_the_flags_of_a_command_have_no_placeholders() {
+    let own = r#""id":"00000001-02c9-80f0-9d2f-19ae3a70c76f","etag":"1-2","revision":2"#;
+    ndjson(format!(r#"{{{own},"latitude":0,"longitude":0,"height_m":-9999,"creator":"\\N"}}"#))
+        .gives(&[r"1: 0 0 -9999 by:\N"]);
+    let flags =
+        [("lat", json!(0)), ("lon", json!(0)), ("height", json!(-9999)), ("creator", json!(r"\N"))];
+    let anchor = Mapping::default().anchor(flags.into_iter());
+    assert_eq!(crate::render(anchorhold_files::Row { line: 1, anchor }), r"1: 0 0 -9999 by:\N");
+}
+
+#[test]
+fn longitudes_up_to_360_need_the_flag_that_the_error_names() {
+    csv("lat,lon\n-18,178.5\n-18,180\n-18,181.25\n1,360\n1,200 W\n1,361\n")
+        .gives(&[
+            "2: -18 178.5 0",
+            "3: -18 180 0",
+            "4! --wrap-longitudes",
+            "5! --wrap-longitudes",
+            "6! --wrap-longitudes",
+            "7! outside",
+        ])
+        .mapping(|it| it.wraps_longitudes = true)
+        .gives(&[
+            "2: -18 178.5 0",
+            "3: -18 180 0",
+            "4: -18 -178.75 0",
+            "5: 1 0 0",
+            "6: 1 160 0",
+            "7! outside",
+        ]);
 }
 
 #[test]
@@ -78,11 +128,16 @@ fn too_many_properties_are_chosen_from() {
 }
 
 #[test]
-fn what_is_read_as_missing_or_as_utc_is_said() {
+fn what_is_read_as_missing_is_said_and_a_time_needs_an_offset() {
     csv("lat,lon,ele,expire_time\n1,2,NA,2030-01-01 12:00:00\n1,2,3,\n")
+        .gives(&["2! --time-zone", "3: 1 2 3"])
+        .mapping(|it| it.utc_offset_s = Some(0))
         .gives(&["2: 1 2 0 2030-01-01T12:00:00Z", "3: 1 2 3"])
-        .says("such as NA")
-        .says("read as UTC");
+        .says("such as NA");
+    csv("lat,lon,expire_time\n1,2,2030-01-02\n1,2,2030-01-01 12:00:00-05\n")
+        .gives(&["2! --time-zone", "3: 1 2 0 2030-01-01T17:00:00Z"])
+        .mapping(|it| it.utc_offset_s = Some(9 * 3_600))
+        .gives(&["2: 1 2 0 2030-01-01T15:00:00Z", "3: 1 2 0 2030-01-01T17:00:00Z"]);
     csv("lat,lon,expire_time\n1,2,01/02/2030\n").gives(&["2! is not a time such as"]);
 }
 
@@ -141,15 +196,16 @@ fn the_digest_is_that_of_release_c85054f_until_a_later_option_is_set() {
 }
 
 #[test]
-fn an_audience_is_a_field_if_a_value_is_one() {
+fn a_value_under_audience_is_one_or_its_row_is_bad() {
     csv("lat,lon,height,audience\n1,2,3,creator;group:a\n1,2,3,\n1,2,3,adults\n").gives(&[
         "2: 1 2 3 for:creator+group:a",
         "3: 1 2 3",
         "4! audience",
     ]);
-    csv("lat,lon,height,audience\n1,2,3,adults\n")
-        .gives(&["2: 1 2 3 audience=adults"])
-        .says("these anchors are public");
+    csv("lat,lon,height,audience\n1,2,3,private\n")
+        .gives(&["2! --column audience="])
+        .column("audience", "")
+        .gives(&["2: 1 2 3 audience=private"]);
     let with = |cell: &str| {
         csv(format!("lat,lon,height,Audience \n1,2,3,\"{}\"\n", cell.replace('"', "\"\"")))
     };

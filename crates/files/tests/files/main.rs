@@ -11,6 +11,7 @@ mod fields;
 mod lists;
 mod positions;
 mod surveys;
+mod databases;
 mod aliases;
 mod updates;
 mod limits;

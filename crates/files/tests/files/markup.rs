@@ -22,7 +22,7 @@ pub(crate) const KML: &str = r##"<?xml version="1.0" encoding="UTF-8"?>
 "##;
 const KML_ROWS: [&str; 2] = [
     "4: 52.3 4.8 0 folder=Signs id=p1 name=Gate & café",
-    "6: 52.4 4.9 7 #a #b description=<b>Lion</b>&nbsp; kind=statue",
+    "6: 52.4 4.9 49.9 #a #b description=<b>Lion</b>&nbsp; kind=statue",
 ];
 pub(crate) const GPX: &str = r#"<?xml version="1.0"?>
 <gpx version="1.1" xmlns:o="urn:example"><metadata><name>Walk</name></metadata>
@@ -89,7 +89,7 @@ fn placemarks_are_read_in_any_encoding_and_whatever_the_name_says() {
     for bytes in texts.into_iter().chain([prefixed.into(), KML.replace('\n', "\r\n").into()]) {
         for format in [None, Some(FileFormat::Kml), Some(FileFormat::Csv)] {
             let survey = file(format, &bytes).gives(&KML_ROWS).read().unwrap().1;
-            assert_eq!((survey.format, survey.notices.len()), (FileFormat::Kml, 2), "{survey:?}");
+            assert_eq!((survey.format, survey.notices.len()), (FileFormat::Kml, 1), "{survey:?}");
             assert!(
                 survey.columns.iter().any(|it| it.name == "styleUrl" && it.field == "left_out")
             );
@@ -119,12 +119,12 @@ fn a_placemark_that_is_no_point_is_a_bad_row() {
 
 #[test]
 fn waypoints_are_read_and_tracks_only_on_request() {
-    let rows = ["3: 46.5 6.6 372.5 height=3 link=a.jpg link_2=b.jpg name=Pier", "5: 46.6 6.7 0"];
+    let rows = ["3: 46.5 6.6 422.36 height=3 link=a.jpg link_2=b.jpg name=Pier", "5: 46.6 6.7 0"];
     file(None, GPX)
         .gives(&rows)
         .says("1 track point left out; --list trkpt")
         .mapping(|it| it.list = Some("trkpt".to_owned()))
-        .gives(&["6: 1 2 3"])
+        .gives(&["6: 1 2 19.21"])
         .says("2 waypoints left out");
     file(None, GPX.replace("wpt", "rtept")).fails_with(&["no waypoints", "--list rtept"]);
     file(None, "<gpx><wpt lat='x' lon='2'/></gpx>").gives(&["1! lat \"x\" is not a number"]);
@@ -253,16 +253,16 @@ fn an_archive_whose_files_differ_in_their_encodings_is_refused() {
 }
 
 #[test]
-fn heights_above_sea_level_get_the_geoid_height_or_one_warning() {
+fn heights_above_sea_level_get_the_geoid_height_of_the_file_the_flag_or_egm96() {
     let waypoint = |inner: &str| format!("<wpt lat='1' lon='2'>{inner}</wpt>\n");
     let known = waypoint("<geoidheight>-28.25</geoidheight><ele>100</ele>");
     let others = ["<ele>7</ele>", "<ele>8</ele><geoidheight>0</geoidheight>", ""].map(waypoint);
     let gpx = |inner: &str| file(None, format!("<gpx>{inner}</gpx>"));
     gpx(&known).gives(&["1: 1 2 71.75"]).says_nothing();
     let notices = gpx(&(known + &others.concat()))
+        .gives(&["1: 1 2 71.75", "2: 1 2 23.21", "3: 1 2 24.21 geoidheight=0", "4: 1 2 0"])
+        .mapping(|it| it.geoid_height_m = Some(0.0))
         .gives(&["1: 1 2 71.75", "2: 1 2 7", "3: 1 2 8 geoidheight=0", "4: 1 2 0"])
-        .says("above sea level in 2 rows (the first on line 2)")
-        .says("--geoid-height")
         .mapping(|it| it.geoid_height_m = Some(40.5))
         .gives(&["1: 1 2 71.75", "2: 1 2 47.5", "3: 1 2 48.5 geoidheight=0", "4: 1 2 0"])
         .read()
@@ -271,10 +271,18 @@ fn heights_above_sea_level_get_the_geoid_height_or_one_warning() {
         .notices;
     assert!(!notices.concat().contains("sea level"), "{notices:?}");
     kml(&point("<coordinates>2,1,30</coordinates>"))
-        .says("above sea level in 1 row")
+        .gives(&["1: 1 2 46.21"])
+        .says_nothing()
         .mapping(|it| it.geoid_height_m = Some(-10.0))
         .gives(&["1: 1 2 20"])
         .says_nothing();
+    // Points on either side of the equator, and one whose coordinates are exchanged.
+    let at_sea_level = |place: &str| {
+        point(&format!("<altitudeMode>absolute</altitudeMode><coordinates>{place},0</coordinates>"))
+    };
+    kml(&["-90.2208,38.6282", "-54.9789,-14.6212"].map(at_sea_level).concat())
+        .gives(&["1: 38.6282 -90.2208 -31.63", "2: -14.6212 -54.9789 -2.97"]);
+    kml(&at_sea_level("1,2")).mapping(|it| it.swaps_lat_lon = true).gives(&["1: 1 2 16.21"]);
     let table = file(None, "lat,lon,ele\n1,2,30\n").says_nothing();
     let digest = table.read().unwrap().1.digest;
     let table = table.mapping(|it| it.geoid_height_m = Some(5.0)).gives(&["2: 1 2 35"]);
@@ -302,11 +310,11 @@ fn a_placemark_with_one_position_is_an_anchor() {
     ];
     kml(&rows.map(|row| format!("<Placemark>{row}</Placemark>\n")).concat())
         .gives(&[
-            "1: 3 4 9",
+            "1: 3 4 23.33",
             "2: 3 4 0 altitude_above_ground=9",
             "3: 1 2 0",
             "4: 1 2 0",
-            "5: 3 4 9",
+            "5: 3 4 23.33",
             "6! the geometry is a MULTIPOINT",
             "7! the geometry is a MULTIGEOMETRY",
             "8! the model's Location",

@@ -10,9 +10,11 @@ use crate::markup::{GPX, KML, Packing, zip};
 use crate::round_trip::{FORMATS, export};
 use crate::{cases, file, gzip, utf16};
 
-const SAMPLES: [&str; 10] = [
+const SAMPLES: [&str; 12] = [
     KML,
     KML,
+    "lat,NS,lon,tags\n1,S,2,\"{a=1, 'b:c'='d, e'}\"\n1,\\N,2,{a=1}\n",
+    "{\"at\":{\"lat\":{\"$numberInt\":\"1\"},\"lng\":2},\"t\":{\"$date\":{\"$numberLong\":\"9\"}}}",
     GPX,
     GPX,
     "{\"a\":{\"x\":{\"lat\":1,\"lon\":2,\"tags\":\"[b, 'c:d']\"},\"y\":{\"audience\":\"{creator}\"}}}",

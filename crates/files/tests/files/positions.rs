@@ -13,7 +13,7 @@ fn list(path: &str) -> impl FnOnce(&mut Mapping) {
 }
 
 #[test]
-fn a_height_that_often_means_unknown_is_counted_and_a_flag_drops_it() {
+fn a_height_that_often_means_unknown_is_a_bad_row_and_a_flag_drops_it() {
     for marker in ["-999", "-999.9", "-9999", "9999"] {
         let files = [
             csv(format!("lat,lon,ele\n1,2,{marker}")),
@@ -29,16 +29,16 @@ fn a_height_that_often_means_unknown_is_counted_and_a_flag_drops_it() {
             ),
         ];
         for file in files {
-            file.gives(&[&format!("2: 1 2 {marker}")])
-                .says(&format!("the height is {marker} in 1 row (line 2)"))
+            file.gives(&[&format!("2! the height is {marker},")])
                 .mapping(|it| it.height_unit = Some(HeightUnit::Ft))
-                .says(&format!("--no-data-height={marker} "))
+                .gives(&[&format!("2! --no-data-height={marker} ")])
                 .mapping(|it| it.no_data_heights = vec![marker.to_owned()])
                 .gives(&["2: 1 2 0"]);
         }
     }
     csv("lat;lon;ele\n1;2;5\n1;2;-999,90\n1;2;-999,9\n1;2;-32768\n")
-        .says("-999.9 in 2 rows (the first on line 3)")
+        .gives(&["2: 1 2 5", "3! is -999.9,", "4! is -999.9,", "5! --no-data-height"])
+        .mapping(|it| it.keeps_placeholders = true)
         .gives(&["2: 1 2 5", "3: 1 2 -999.9", "4: 1 2 -999.9", "5! --no-data-height"]);
 }
 
@@ -146,6 +146,50 @@ fn a_pair_in_one_value_is_read_in_the_usual_order_of_its_kind() {
         .column("geometry", "coordinates")
         .gives(&["1: 1 2 0 type=shop"]);
     csv("geom\n\"41,5\"\n").gives(&["2! is not a point"]);
+}
+
+#[test]
+fn a_name_that_states_the_order_of_a_pair_decides_it() {
+    let pair = |name: &str, value: &str| {
+        ndjson(format!(r#"{{"{name}": {value}}}"#)).column("geometry", name)
+    };
+    for name in ["latlng", "LatLong", "geo_lat_lon", "Latitude and longitude", "coords_yx"] {
+        for value in ["[1, 2, 3]", r#""1, 2, 3""#, r#""POINT (2 1 3)""#] {
+            pair(name, value).gives(&["1: 1 2 3"]).says_nothing();
+        }
+    }
+    for name in ["lnglat", "population_lonlat", "Longitude/Latitude", "XY"] {
+        for value in ["[2, 1, 3]", r#""2, 1, 3""#, r#""2 E; 1 N; 3""#] {
+            pair(name, value).gives(&["1: 1 2 3"]).says_nothing();
+        }
+    }
+    for (name, value) in [("latlng", "[1, 2]"), ("lnglat", r#""2, 1""#)] {
+        pair(name, value).mapping(|it| it.swaps_lat_lon = true).gives(&["1: 1 2 0"]);
+    }
+}
+
+#[test]
+fn an_object_with_a_latitude_and_a_longitude_is_a_geometry_and_the_error_names_it() {
+    for (row, path, anchor) in [
+        (r#"{"_geoloc": {"lat": 1, "lng": 2}}"#, "_geoloc", "1 2 0"),
+        (r#"{"at": {"_latitude": "1", "_longitude": "2", "alt": 3}}"#, "at", "1 2 3"),
+        (r#"{"at": {"type": "home", "lon": 2, "lat": 1}}"#, "at", "1 2 0 at.type=home"),
+        (r#"{"payload": {"a": 5, "at": {"lon": 2, "lat": 1}}}"#, "payload.at", "1 2 0 payload.a=5"),
+    ] {
+        let hint = format!("1! --column geometry={path}");
+        for (text, errors) in
+            [(format!("[{row},{row}]"), 2), (format!(r#"{{"hits":[{row},{row}]}}"#), 1)]
+        {
+            geojson(text)
+                .gives(&vec![hint.as_str(); errors])
+                .column("geometry", path)
+                .gives(&[format!("1: {anchor}").as_str(); 2]);
+        }
+    }
+    ndjson(r#"{"at": {"lat": null, "lng": 2}}"#)
+        .column("geometry", "at")
+        .gives(&["1! not a number"]);
+    ndjson(r#"{"at": {"x": 1, "y": 2}}"#).column("geometry", "at").gives(&["1! Esri JSON"]);
 }
 
 #[test]

@@ -22,6 +22,7 @@ const PIECES: &[&str] = &[
     "quality", "type", "Feature", "FeatureCollection", "features", "geometry", "coordinates", "crs",
     "position", "expireTime", "createTime", "feature.id", "alias", "anchorhold_alias",
     "links", "anchorhold_links", "audience", "anchorhold_audience", "creator", "group:",
+    "\\N", "{a=1, b=2}", "$oid", "{\"$oid\":\"a\"}",
 ];
 
 fn text(rng: &mut StdRng) -> String {
@@ -29,7 +30,7 @@ fn text(rng: &mut StdRng) -> String {
 }
 
 fn number(rng: &mut StdRng, least: f64, most: f64) -> f64 {
-    let odd = [least, most, 0.0, -0.0, 1.234, 5e-324, 1e-7, f64::from_bits(rng.random())];
+    let odd = [least, most, -9_999.0, 0.0, -0.0, 1.234, 5e-324, 1e-7, f64::from_bits(rng.random())];
     let odd = Some(*odd.choose(rng).unwrap()).filter(|it| (least..=most).contains(it));
     odd.filter(|_| rng.random()).unwrap_or_else(|| rng.random_range(least..=most))
 }
@@ -140,8 +141,8 @@ fn any_anchors_come_back_bit_for_bit_in_every_format() {
         }
         // Unlike `==`, this tells -0.0 from 0.0.
         assert_eq!(format!("{read:?}"), format!("{anchors:?}"), "{context}");
-        let warns = survey.notices.iter().any(|notice| notice.contains("copies"));
-        assert_eq!(warns, !keeps_ids && !anchors.is_empty(), "{context}");
+        assert_eq!(survey.accounts.contains(&AccountNumber(1)), !anchors.is_empty(), "{context}");
+        assert!(!survey.has_changed_rules && !survey.is_swapped, "{context}");
     }
 }
 

@@ -143,13 +143,28 @@ fn a_hemisphere_keeps_a_sign_that_agrees_and_refuses_one_that_does_not() {
 }
 
 #[test]
+fn unsigned_degrees_without_their_hemisphere_are_a_bad_row() {
+    csv("lat,NS,lon,EW\n33,,70,\n1,S,2,W\n-1,,2 W,\n").gives(&[
+        "2! NS names no hemisphere",
+        "3: -1 -2 0 EW=W NS=S",
+        "4: -1 -2 0",
+    ]);
+    row("NS,EW", ",W").gives(&["2! NS names no hemisphere"]);
+    row("NS", "Sth").gives(&["2! --drop NS"]);
+    row("lat_sign", "-1").gives(&["2! --drop lat_sign"]);
+    row("Hemisphere", "S\n1,2,3,").gives(&["2: -1 2 3 Hemisphere=S", "3! no hemisphere"]);
+    ndjson("{\"lat\":1,\"lon\":2}\n{\"lat\":1,\"lat_ref\":\"S\",\"lon\":2}")
+        .gives(&["1! lat_ref names no hemisphere", "2: -1 2 0 lat_ref=S"]);
+}
+
+#[test]
 fn other_directions_and_references_give_no_sign() {
     for name in ["direction", "wind_dir", "ref", "GPSDestLatitudeRef"] {
         row(name, "S").gives(&[&format!("2: 1 2 3 {name}=S")]);
     }
     row("S/N", "4711").gives(&["2: 1 2 3 S/N=4711"]).says_nothing();
-    row("lat_ref", "WGS84").gives(&["2: 1 2 3 lat_ref=WGS84"]).says("names no hemisphere");
-    row("NS,EW", ",W").gives(&["2: 1 -2 3 EW=W"]).says("NS names no hemisphere");
+    row("lat_ref", "WGS84").gives(&["2: 1 2 3 lat_ref=WGS84"]);
+    row("NS,EW", ",").gives(&["2: 1 2 3"]);
     row("NS", "S").mapping(|it| it.drop = vec!["NS".into()]).gives(&["2: 1 2 3"]);
 }
 

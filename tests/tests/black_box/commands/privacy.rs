@@ -84,11 +84,11 @@ async fn nothing_becomes_public_or_unreachable_without_a_word() {
     let audience = || shell.json(&["anchor", "get", "alias:diary"])["audience"].clone();
     shell.json(&[&update[..], &["--column", "audience="]].concat());
     for flags in [&["--dry-run"][..], &[]] {
+        shell.fails(&[&update[..], flags].concat(), 2, "\"diary\" public; give --make-public");
         assert_eq!(audience(), json!(["creator"]));
-        shell.fails(
-            &[&update[..], flags].concat(),
-            0,
-            "makes 1 anchor public (the first is \"diary\"",
-        );
     }
+    assert_eq!(shell.json(&[&update[..], &["--skip-bad"]].concat())["rows_skipped"], 1);
+    assert_eq!(audience(), json!(["creator"]));
+    shell.json(&[&update[..], &["--make-public"]].concat());
+    assert!(audience().is_null());
 }

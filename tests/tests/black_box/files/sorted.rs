@@ -13,7 +13,7 @@ const ROWS: usize = 8_200;
 fn table(note_bytes: usize) -> String {
     let (mut text, note) = ("no,lat,lon,note\n".to_owned(), "x".repeat(note_bytes));
     for row in 0..ROWS {
-        writeln!(text, "{row},{},{},{note}", row * 37 % 89, row * 101 % 179).unwrap();
+        writeln!(text, "{row},{},{},{note}", 1 + row * 37 % 89, row * 101 % 179).unwrap();
     }
     text
 }
@@ -47,8 +47,8 @@ async fn an_interrupted_import_goes_on_in_its_own_order_and_stores_each_row_once
         assert_eq!(progress.contains("-sorted"), first.is_empty(), "{progress}");
         if !first.is_empty() {
             // As release 0.2.0 has written it.
-            assert!(progress.contains("\"rules\":3"));
-            progress = progress.replace("\"rules\":3", "\"rules\":2");
+            assert!(progress.contains("\"rules\":4"));
+            progress = progress.replace("\"rules\":4", "\"rules\":2");
         }
         fs::write(shell.directory.path().join("p"), progress).unwrap();
         let result = shell

@@ -40,13 +40,17 @@ impl Runbook<'_> {
     }
 
     pub(super) fn has_anchors_of(&self, subject: &str) -> bool {
-        let export = format!("export --creator {subject} --endpoint {}", self.survivor);
+        let export =
+            format!("export --no-feature-maps --creator {subject} --endpoint {}", self.survivor);
         !self.terminal.stdout(&export).is_empty()
     }
 
     /// Checks that the key works before the page's command, and not after it.
     pub(super) async fn revoke(&self, command: &str, key: &SpareKey) {
-        let read = format!("export --api-key {} --endpoint {}", key.secret, self.survivor);
+        let read = format!(
+            "export --no-feature-maps --api-key {} --endpoint {}",
+            key.secret, self.survivor
+        );
         self.terminal.eventually(&read).await;
         self.terminal.stdout(&command.replace("KEY_ID", &key.id));
         self.terminal.fails(&read, FAILED, "CREDENTIAL_INVALID");

@@ -54,18 +54,21 @@ async fn the_runbook_brings_back_lost_anchors_and_no_erased_ones() {
 
     terminal.stdout("region start north --salvage");
     runbook.salvage(&nodes[0].name, &lost.new_door, "door").await;
-    assert_eq!(terminal.json("import lost.ndjson --keep-ids")["erased"], 1);
+    assert_eq!(
+        terminal.json("import lost.ndjson --keep-ids --feature-maps lost-maps")["erased"],
+        1
+    );
     assert!(!["ann", "bob", "cyd"].into_iter().any(|name| runbook.has_anchors_of(name)));
     assert!(terminal.read("lost.ndjson").contains("later"));
     assert!(!terminal.stdout(&format!("anchor get {}", lost.updated)).contains("later"));
-    let salvaged = terminal.stdout("export");
+    let salvaged = terminal.stdout("export --no-feature-maps");
     assert_eq!(salvaged.lines().count(), 3, "{salvaged}");
 
     terminal.fails(&check, UNHEALTHY, "no copy");
     terminal.stdout("region start north --empty");
     terminal.eventually(&check).await;
     assert!(terminal.eventually(&fail_back).await.contains("served by north. Nothing was lost."));
-    assert_eq!(terminal.stdout("export"), salvaged);
+    assert_eq!(terminal.stdout("export --no-feature-maps"), salvaged);
     let request = v1::GetFeatureMapRequest { id: lost.created.clone(), read: None };
     let stored = sdk(terminal).await.get_feature_map(request).await.unwrap();
     assert_eq!(stored.feature_map, Some(map_of(&lost.created)));

@@ -122,7 +122,7 @@ impl Upgrade {
         }
         assert!(terminal.cluster().kill_node(name).unwrap());
         for key in [&self.limited_key, &terminal.api_key] {
-            terminal.eventually(&format!("export --api-key {key}")).await;
+            terminal.eventually(&format!("export --no-feature-maps --api-key {key}")).await;
         }
         terminal.cluster().start_node(name).unwrap();
         terminal.eventually("cluster status --check").await;
@@ -256,7 +256,7 @@ async fn private_anchors_links_quotas_and_backups_work_through_upgrade_rollback_
 
     is_done.store(true, Ordering::Relaxed);
     let written = writing.await.unwrap() as usize;
-    assert_eq!(terminal.stdout("export").lines().count(), written + 1);
+    assert_eq!(terminal.stdout("export --no-feature-maps").lines().count(), written + 1);
     follow.kill().await.unwrap();
 }
 

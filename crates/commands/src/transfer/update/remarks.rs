@@ -1,5 +1,5 @@
 //! Warns of names in a file that are nearly those of the stored anchors, as after a spreadsheet has
-//! changed them, and of anchors that an update makes public.
+//! changed them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +26,6 @@ pub(in crate::transfer) struct Remarks {
     /// The first of the warnings about aliases, and how many more there are.
     aliases: Vec<String>,
     more_aliases: u64,
-    /// How many anchors lose their audience, and the alias and line of the first.
-    made_public: Option<(u64, String, u64)>,
 }
 
 impl Remarks {
@@ -38,11 +36,6 @@ impl Remarks {
                 self.names.entry(pair).or_insert(row.line);
             }
         }
-    }
-
-    /// Notes that a row removes the audience of its anchor.
-    pub(super) fn note_made_public(&mut self, row: &Row) {
-        self.made_public.get_or_insert_with(|| (0, row.anchor.alias.clone(), row.line)).0 += 1;
     }
 
     /// Notes that a row with a new alias was exported from an anchor that exists.
@@ -100,15 +93,7 @@ impl Remarks {
                 counted(self.more_aliases, "row")
             )
         });
-        let public = self.made_public.iter().map(|(count, alias, line)| {
-            let alias = in_quotes(alias);
-            format!(
-                "an empty cell removes the audience, which makes {} public (the first is {alias} on \
-                 line {line}); --column audience= keeps the stored audiences",
-                counted(*count, "anchor")
-            )
-        });
-        public.chain(names).chain(self.aliases.iter().cloned()).chain(more).collect()
+        names.chain(self.aliases.iter().cloned()).chain(more).collect()
     }
 }
 

@@ -1,0 +1,85 @@
+//! What `import` and `export` refuse unless a flag asks for it.
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_doubtful_row_is_refused_until_the_flag_that_the_error_names_is_given() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    let expiring = "lat,lon,expire_time\n1,2,2099-01-01 12:00:00\n";
+    for (text, flag, value, key, expected) in [
+        ("lat,lon,audience\n1,2,private\n", "--column audience=", "", "audience", Value::Null),
+        ("lat,lon\n0,0\n", "--keep-placeholders", "", "latitude", json!(0.0)),
+        ("lat,lon,ele\n1,2,-9999\n", "--no-data-height=-9999", "", "height_m", json!(0.0)),
+        ("lat,lon\n1,181.5\n", "--wrap-longitudes", "", "longitude", json!(-178.5)),
+        ("lat,lon\n8,47\n139,35\n", "--swap-lat-lon", "", "latitude", json!(47.0)),
+        (expiring, "--time-zone", " UTC", "expire_time", json!("2099-01-01T12:00:00Z")),
+        (expiring, "--time-zone", " -05:30", "expire_time", json!("2099-01-01T17:30:00Z")),
+    ] {
+        assert!(shell.run("import -", text.as_bytes(), 2).1.contains(flag), "{text}");
+        let read = shell.json(&format!("import - --dry-run {flag}{value}"), text.as_bytes());
+        assert_eq!(read["first_anchors"][0][key], expected, "{text}");
+    }
+    let (_, words) = shell.run("import - --skip-bad", b"lat,lon\n8,47\n139,35\n", 2);
+    assert!(words.contains("seem swapped"), "{words}");
+    assert!(shell.run("import - --time-zone Asia/Tokyo", b"", 2).1.contains("+09:00"));
+    assert_eq!(shell.anchors(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_comes_back_with_its_maps_and_is_doubled_only_on_request() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    let directory = shell.directory.path().to_owned();
+    shell.json("export empty.csv", b"");
+    assert!(!directory.join("empty.csv.maps").exists());
+    let created = shell.json("anchor create --lat=0 --lon=0 --height=-9999", b"");
+    let id = created["id"].as_str().unwrap();
+    fs::write(directory.join("map"), [7; 1_000]).unwrap();
+    shell.json(&format!("anchor map put {id} map --format=orb/1"), b"");
+    let anchors = shell.anchors();
+    for file in ["all.csv", "all.ndjson.gz", "all.geojson"] {
+        assert_eq!(shell.json(&format!("export {file}"), b"")["feature_maps"], 1);
+        shell.run(&format!("anchor rm {id}"), b"", 0);
+        for flags in ["", " --dry-run", " --skip-bad"] {
+            let (_, words) = shell.run(&format!("import {file}{flags}"), b"", 2);
+            assert!(["--keep-ids", "--update", "--copy"].iter().all(|it| words.contains(it)));
+        }
+        shell.json(&format!("import {file} --keep-ids"), b"");
+        assert_eq!(shell.anchors(), anchors);
+    }
+
+    let (rows, words) = shell.run("export", b"", 2);
+    assert!(words.contains("--no-feature-maps") && without_ids(&rows) == anchors, "{words}");
+    assert!(shell.run("import - --copy", rows.as_bytes(), 2).1.contains("--feature-maps DIR"));
+    assert_eq!(shell.json("export bare.csv --no-feature-maps", b"")["feature_maps_left_out"], 1);
+    assert!(shell.run("import bare.csv --copy", b"", 2).1.contains("bare.csv.maps"));
+    shell.json("import all.csv --copy", b"");
+    assert_eq!(shell.anchors(), [&anchors[..], &anchors[..]].concat());
+
+    let other = Shell::new(&cluster, shell.directory).await;
+    other.json("import all.geojson", b"");
+    assert_eq!(other.anchors(), anchors);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_that_an_earlier_release_read_differently_is_not_continued() {
+    let cluster = shared().await;
+    for (text, first, second) in [
+        // That release stored the first row, so all others had another place in their batch.
+        ("lat,lon\n0,0\n1,2\n", " --skip-bad", " --skip-bad"),
+        ("lat,lon,ele\n1,2,3\n1,2,-9999\n", " --skip-bad", " --no-data-height=-9999"),
+        ("lat,lon,expire_time\n1,2,\n1,2,2099-01-01\n", " --skip-bad", " --time-zone UTC"),
+        ("<gpx><wpt lat='1' lon='2'><ele>3</ele></wpt></gpx>", "", ""),
+    ] {
+        let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+        shell.json(&format!("import -{first}"), text.as_bytes());
+        // As 0.8.0 leaves it if its batch was stored, and the answer was lost.
+        let path = shell.progress_file();
+        let progress = fs::read_to_string(&path).unwrap().replace("\"rules\":4", "\"rules\":3");
+        fs::write(&path, &progress[..progress.find("done 0").unwrap()]).unwrap();
+        let (_, words) = shell.run(&format!("import -{second}"), text.as_bytes(), 5);
+        assert!(words.contains("an earlier release"), "{words}");
+        assert_eq!(shell.anchors().len(), 1);
+    }
+}
