@@ -54,7 +54,7 @@ export interface Anchor {
   createTime?: Timestamp;
   /** When it was last changed. Output only. */
   updateTime?: Timestamp;
-  /** Who created it: a name of the client's choice, at most 128 bytes. Fixed at creation. A token that changes only its own anchors always gets its subject here. */
+  /** Who created it: a name of the client's choice, at most 128 bytes. Fixed at creation. An anchor that a token creates gets the token's subject here, so only an API key chooses it. */
   creator: string;
   /** Names this state of the anchor. Given to UpdateAnchor or DeleteAnchor, the call fails with ETAG_MISMATCH if the anchor has changed since. Opaque. */
   etag: string;
@@ -333,12 +333,16 @@ export interface CreateTokenRequest {
   role: AccessRole;
   /** How long it is valid, 1 second to 24 hours. Unset means 1 hour. */
   lifetime?: Duration;
-  /** Confines it. Unset means the whole account. */
+  /** Confines it. Unset means `known_ids`, or the whole account with `search`. Until an upgrade from 0.8.0 is finalized, a token with neither this nor `search` nor `maps` reaches the whole account. */
   scope?: TokenScope;
   /** In place of `subject`, 1 to 128 bytes: makes a token that changes only its own anchors. Those that it creates get this as their `creator`. As a contributor it may update and delete the anchors with that creator and no others, which needs an owner's key. It reads what any token of its scope does. */
   ownSubject: string;
   /** The groups whose restricted anchors it sees: at most 100 names of 1 to 64 bytes. */
   groups?: string[];
+  /** Lets it find anchors without their ids: search, list, count, watch and use aliases. An area or a local space allows that too, within itself. Must not be set with a scope of known ids. */
+  search?: boolean;
+  /** Lets it download and extend the feature maps of the anchors that it reaches, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Until an upgrade from 0.8.0 is finalized, every token that may search may do this too. */
+  maps?: boolean;
 }
 
 /** Response of CreateToken. */
@@ -448,7 +452,7 @@ export interface FeatureMapSummary {
   viewArcDeg: number;
 }
 
-/** Which anchors count. Every given condition must hold; an empty filter lets all pass. */
+/** Which anchors count. Every given condition must hold; an empty filter lets all pass. An empty field is no condition, so the TypeScript, Python and C# SDKs refuse empty text or an empty `tags_any` that you give. */
 export interface Filter {
   /** Properties that the anchor must have, with exactly these values. At most 16. */
   properties: Record<string, string>;
@@ -462,7 +466,7 @@ export interface Filter {
   linkedTo?: string;
   /** The format of the feature map that the anchor must have, at most 64 bytes: `anchorhold.landmarks/1` for anchors that can be resolved. Empty means any anchor, with or without a map. */
   featureMapFormat?: string;
-  /** A condition in a subset of AIP-160, such as `properties.status = "open" AND properties.priority > 3`. Empty means none. A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>`, `>=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value in any case, and `FIELD IN ("A", "B")` tests for one of up to 100 values. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or a date, which means 00:00 UTC; a time without an offset is UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings. */
+  /** A condition such as `properties.status = "open" AND properties.priority > 3`. Empty means none. The syntax follows AIP-160, with two differences: `FIELD:"TEXT"` searches and does not test for equality, so `properties.status:"active"` also matches `inactive`, and only `NOT` negates, not `-`. A comparison is a field, one of `=`, `!=`, `<`, `<=`, `>`, `>=`, and a value. The fields are `properties.KEY` or `properties."ANY KEY"`, `alias`, `creator`, `quality`, `create_time`, `update_time` and `expire_time`. `tags:"TAG"` tests for a tag, and `FIELD:*` whether a field is set. For a property, the alias and the creator, `FIELD:"TEXT"` searches within the value and ignores case and accents, and `FIELD IN ("A", "B")` tests for one of 1 to 100 values. An unquoted decimal number compares numerically. Text in double or single quotes compares by its UTF-8 bytes, without wildcards. A time is quoted RFC 3339, or after `<` and `>=` a date, which means 00:00 UTC. A comparison with a missing value, or of a number with other text, is false, also with `!=`. Values that are easily misread are refused, and the message says what to write: a wildcard at either end of a text, an empty search, a quoted number after `<`, `<=`, `>` or `>=`, and a time without an offset. Until the cluster is finalized after an upgrade from 0.8.0, they are accepted, and a search heeds accents. `AND`, `OR` and `NOT` combine conditions. Where `AND` meets `OR`, parentheses are required. The limits are 2,048 bytes, 32 comparisons, and 8 levels of parentheses and `NOT`. Anything else fails with FIELD_INVALID, whose message has the position in characters, from 1. docs/reference/queries.md has the whole grammar, with its escapes and other spellings. */
   expression?: string;
 }
 
@@ -598,7 +602,7 @@ export interface HostAnchorRequest {
   frames: Observation[];
   /** Where the user put the anchor, in the tracking frame. Unset means its origin. */
   trackingFromAnchor?: RigidTransform;
-  /** As for CreateAnchor. With `feature_map`, a repetition also creates no other anchor after any time, as long as the first one exists with that map. */
+  /** As for CreateAnchor. With `feature_map`, a repetition also creates no other anchor after any time, as long as the first one exists with that map. If that anchor was never changed and `anchor` has other fields, the call fails with REQUEST_ID_REUSED. */
   requestId: string;
   /** A LandmarkMap that the device has built, in place of `frames` and `tracking_from_anchor`. The summary then has only what the map states. */
   featureMap?: FeatureMap;

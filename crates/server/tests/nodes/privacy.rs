@@ -133,6 +133,8 @@ async fn a_taken_alias_a_replayed_create_and_an_old_backup_do_not_show_a_restric
         assert_eq!(format!("{failure:?}").contains(&id), is_named, "{failure:?}");
     }
 
+    // Once the cluster is finalized, Bob would be the creator, who always sees the anchor.
+    cluster.unfinalize().await;
     let create = v1::CreateAnchorRequest { request_id: request_id(8), ..restricted(&[]).into() };
     let created = cluster.anchors(0, &bob).create_anchor(create.clone()).await.unwrap();
     let taken =

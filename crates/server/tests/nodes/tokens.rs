@@ -222,8 +222,9 @@ async fn changed_tokens_and_eager_subjects_are_refused_and_the_audit_log_keeps_n
         summary(&lines[1]),
         json!(["admin_action", "CreateNamedApiKey", "OK", admin, created])
     );
-    let phone =
-        json!({"account": account, "key_id": key_id, "role": "contributor", "subject": "a\nb"});
+    let phone = json!({
+        "account": account, "key_id": key_id, "role": "contributor", "subject": "a\nb", "maps": true
+    });
     let last = lines.last().unwrap();
     assert_eq!(summary(last), json!(["refused", "CreateAnchor", "OUTSIDE_SCOPE", phone, null]));
     assert!(last["remote"].as_str().unwrap().starts_with("127.0.0.1:"));
