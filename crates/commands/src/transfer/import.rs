@@ -346,8 +346,10 @@ impl ImportArgs {
         let account = match context.client().await {
             Ok(client) => account_of(&client)?,
             // A dry run works without a cluster.
-            Err(error) if self.dry_run => {
-                tell(&format!("not checked whether this is the account's own export: {error:#}"));
+            Err(_) if self.dry_run => {
+                tell(
+                    "without a cluster, it is not checked whether this is the account's own export",
+                );
                 return Ok(());
             }
             Err(error) => return Err(error),

@@ -14,6 +14,9 @@ use crate::value::{Members, Value};
 /// What Python writes without quotes among its strings. A list with both is in doubt.
 const PYTHON_WORDS: [&str; 3] = ["...", "None", "nan"];
 
+/// A spreadsheet or a web page may have made the spaces of a map non-breaking.
+const SPACES: [char; 2] = [' ', '\u{a0}'];
+
 /// The items of such a list, or `None` if the text is none.
 pub(super) fn items(text: &str) -> Option<Vec<String>> {
     let (brackets, quote) =
@@ -56,7 +59,7 @@ pub(super) fn map(text: &str) -> Option<Members<'static>> {
         if after.is_empty() {
             return Some(members);
         }
-        rest = after.strip_prefix(", ")?;
+        rest = after.strip_prefix(',')?.strip_prefix(SPACES)?;
     }
 }
 
@@ -77,7 +80,7 @@ fn map_part(text: &str, end: char) -> Option<(Value<'static>, &str)> {
 /// Whether both an array of PostgreSQL and a map of DuckDB are written so, as `{}` and `{a=1}` are.
 pub(super) fn is_array_or_map(text: &str) -> bool {
     let has_quotes = text.starts_with("{'") || text.contains("='");
-    text == "{}" || !text.contains(' ') && !has_quotes && map(text).is_some()
+    text == "{}" || !text.contains(SPACES) && !has_quotes && map(text).is_some()
 }
 
 /// Whether a text that is no [`map`] begins like one, and has a space after a comma outside double quotes,

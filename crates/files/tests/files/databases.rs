@@ -24,6 +24,7 @@ fn a_map_of_duckdb_gives_properties() {
     tags(&["{kind=cafe, name='Salt, Pepper', 'addr:city'=Bern, fee=NULL}"])
         .gives(&["2: 1 2 0 addr:city=Bern kind=cafe name=Salt, Pepper"]);
     tags(&[r"{'a:b'='it\'s'}"]).gives(&["2: 1 2 0 a:b=it's"]);
+    tags(&["{a=1,\u{a0}b=2}"]).gives(&["2: 1 2 0 a=1 b=2"]);
     tags(&["{name=Old mill}"]).gives(&["2: 1 2 0 name=Old mill"]);
     tags(&["{a=1}", "{}", "{a=1, b=2}"]).gives(&["2: 1 2 0 a=1", "3: 1 2 0", "4: 1 2 0 a=1 b=2"]);
     tags(&["{name=Salt, Pepper}"]).gives(&["2! are unclear"]);
