@@ -63,7 +63,7 @@ class Demo:
     def __init__(self, stack: contextlib.ExitStack) -> None:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self.data_dir = root / "demo"
-        (root / "anchors.csv").write_text("lat,lon\n0,0\n")
+        (root / "anchors.csv").write_text("lat,lon\n0,0.000001\n")
         options = ["--tls", f"--data-dir={self.data_dir}", f"--anchors={root}/anchors.csv"]
         command = [BINARY, "demo", *options, "-o", "json"]
         with (root / "demo.log").open("w") as log:

@@ -29,7 +29,7 @@ class Cluster:
         self._root = Path(tempfile.mkdtemp())
         self.data_dir = self._root / "demo"
         anchors, log = self._root / "anchors.csv", self._root / "demo.log"
-        anchors.write_text("lat,lon\n0,0\n")
+        anchors.write_text("lat,lon\n0,0.000001\n")
         arguments = ["--tls", "--data-dir", str(self.data_dir), "--anchors", str(anchors)]
         with log.open("w") as errors:
             self._demo = subprocess.Popen(
