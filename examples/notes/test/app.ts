@@ -40,7 +40,7 @@ export async function startApp(after: After, network: "slow" | "fast"): Promise<
   const link = new Link();
   after(() => link.close());
   const url = await link.open(() => Number(new URL(backend).port));
-  const demo = await startDemo("latitude,longitude\n0,0\n", `cors_origins=["${url}"]`);
+  const demo = await startDemo("latitude,longitude\n0,0.000001\n", `cors_origins=["${url}"]`);
   after(() => demo.stop());
   const node = new URL(demo.console_url);
   const backend = await startBackend(after, demo, network === "fast" ? node.origin : await link.open(() => Number(node.port)));

@@ -76,7 +76,7 @@ async function resolveOfflineIn(context: TestContext, [engine, program]: [string
 
 if (!FLOOR || !MODULE) console.log("SKIPPED: the mode local in a browser: no module, or no ARKit captures");
 await test("one page hosts, and another resolves after a reload without a network", { timeout: 600_000, skip: !FLOOR || !MODULE }, async (context) => {
-  const demo = await startDemo("latitude,longitude\n0,0\n");
+  const demo = await startDemo("latitude,longitude\n0,0.000001\n");
   context.after(() => demo.stop());
   const [node, seen] = [new URL(demo.console_url), [] as [string, string][]];
   const server = proxy(node, seen);

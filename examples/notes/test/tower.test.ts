@@ -70,7 +70,7 @@ void test("the guide quotes the app's rule", () => {
 
 if (!FOLDER) console.log("SKIPPED: the floors of a real tower: ANCHORHOLD_FLOORS is not set");
 void test("a walk draws all anchors of its floor, and never one of another", { timeout: 900_000, skip: !FOLDER }, async (context) => {
-  const demo = await startDemo("latitude,longitude\n0,0\n");
+  const demo = await startDemo("latitude,longitude\n0,0.000001\n");
   context.after(() => demo.stop());
   const browser = await launchBrowser();
   context.after(() => browser.close());
