@@ -140,7 +140,7 @@ impl Upgrade {
             let oldest = run("anchor list --order-by create_time --limit 1");
             assert!(oldest.to_string().contains(&self.tagged), "{oldest}");
 
-            let token = run("token create ann --own");
+            let token = run("token create ann --own --search");
             let own = client(vec![endpoint.clone()], token["token"].as_str().unwrap()).await;
             let created = own.create_anchor(geo_anchor(3.0, 4.0, 0.0)).await.unwrap();
             own.delete_anchor(created.anchor.unwrap().id.as_str()).await.unwrap();
