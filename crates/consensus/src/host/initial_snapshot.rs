@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_model::catalog::CatalogState;
-use anchorhold_model::{NodeId, ReplicaId};
+use anchorhold_model::{NodeId, ReplicaId, ShardState};
 use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile};
 use anchorhold_storage::{DiskState, GroupId, Limit};
 use openraft::async_runtime::WatchReceiver;
@@ -43,6 +43,8 @@ const ROWS_PER_TAIL_ENTRY: u64 = 8;
 const TAIL_BYTES_MIN: Limit = Limit::new(8 << 20, 64 << 10);
 /// Or one byte for so many bytes of the file, if that is more.
 const FILE_BYTES_PER_TAIL_BYTE: u64 = 8;
+/// A snapshot may hold twice what its shard holds now, and so many bytes more.
+const SURPLUS_BYTES_MIN: u64 = 1 << 20;
 /// Looks for a newer snapshot before an old one is sent after all.
 const FRESH_LOOKS_MAX: u32 = 40;
 
@@ -191,7 +193,11 @@ async fn current_snapshot(
         let entries_max = (TAIL_ENTRIES_MIN.get() as u64).max(file.rows / ROWS_PER_TAIL_ENTRY);
         let bytes_max = (TAIL_BYTES_MIN.get() as u64).max(file.bytes / FILE_BYTES_PER_TAIL_BYTE);
         let bytes = || replica.shared().log.range_bytes(replica.group(), index + 1..applied + 1);
-        applied.saturating_sub(index) <= entries_max && bytes().is_some_and(|it| it <= bytes_max)
+        // Deletes take few bytes of the log, and the receiver has room only for what is left.
+        let size_max = (2 * replica.state().bytes).saturating_add(SURPLUS_BYTES_MIN);
+        applied.saturating_sub(index) <= entries_max
+            && bytes().is_some_and(|it| it <= bytes_max)
+            && shard_of(file).is_none_or(|shard| shard.bytes <= size_max)
     };
     let mut fresh_looks = 0..FRESH_LOOKS_MAX;
     let mut usable = || {
@@ -243,7 +249,11 @@ pub(crate) async fn build(replica: &Replica) -> Result<(), String> {
 }
 
 pub(crate) fn version_of(file: &SnapshotFile) -> Option<u32> {
+    shard_of(file).map(|shard| shard.descriptor.epoch.version)
+}
+
+fn shard_of(file: &SnapshotFile) -> Option<ShardState> {
     let content: SnapshotContent =
         wire::decode_stored("a snapshot's header", &file.header.meta).ok()?;
-    content.shard.map(|shard| shard.descriptor.epoch.version)
+    content.shard
 }

@@ -89,7 +89,12 @@ impl BloatRules {
         self.disk_bytes_min <= size.tree && size.rows < size.tree / self.factor_max.max(1)
     }
 
-    /// Free bytes without which a state is not written anew. A start discards it for want of them.
+    /// Free bytes with which a running node begins a copy. It gives that up before the disk is full.
+    fn needed_to_try(&self, size: &Size) -> u64 {
+        size.of_copy().min(size.of_purge(0)).saturating_add(self.spare_bytes)
+    }
+
+    /// Free bytes with which a copy surely fits. A start discards the state for want of them.
     fn needed_bytes(&self, size: &Size) -> u64 {
         size.of_copy().saturating_add(self.spare_bytes)
     }
@@ -185,7 +190,7 @@ impl Renewal {
                 has_warned = false;
                 continue;
             }
-            let needed = rules.needed_bytes(&size);
+            let needed = rules.needed_to_try(&size);
             if free < needed {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(
@@ -681,6 +686,15 @@ mod tests {
         assert_eq!(rules.needed_bytes(&size), 350);
         assert!(rules.may_wait(&size, 650));
         assert!(!rules.may_wait(&size, 649));
+    }
+
+    #[test]
+    fn a_running_node_compacts_on_a_disk_that_is_just_normal() {
+        let config = DiskConfig::default();
+        let size = Size { tree: 4 << 30, rows: 400 << 20, files: 0 };
+        let needed = BloatRules::while_running(&config).needed_to_try(&size);
+        assert!(size.rows + config.full_bytes < needed);
+        assert!(needed <= config.almost_full_bytes / 4 * 5);
     }
 
     #[test]

@@ -76,6 +76,14 @@ async fn wait_for_followers(cluster: &TestCluster, account: &TestAccount) {
     .await;
 }
 
+async fn pause_scheduler(cluster: &TestCluster, paused: bool) {
+    let (admin, scheduler) =
+        (cluster.admin(0), Some(admin_v1::Scheduler { paused, ..Default::default() }));
+    let update = admin_v1::UpdateSchedulerRequest { scheduler };
+    let send = || async { admin.placements().update_scheduler(admin.request(update)).await };
+    until("the scheduler's settings", send).await;
+}
+
 async fn check_recovery(releases_ballast: bool) {
     let disks = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap();
     let cluster = TestCluster::start_on_small_disks(&disks, SETTINGS).await.unwrap();
@@ -150,7 +158,7 @@ async fn a_follower_full_of_anchors_without_maps_gets_its_replicas_back_after_de
         let rpc = cluster.account_rpc(0, &account);
         for batch in 0..PLAIN_BATCHES {
             let ids = super::store(&rpc, (0..100).map(fat_anchor).collect()).await.unwrap();
-            if batch % 5 != 0 {
+            if batch % 4 != 0 {
                 doomed.push((cluster.account_rpc(0, &account), ids));
             }
         }
@@ -159,9 +167,12 @@ async fn a_follower_full_of_anchors_without_maps_gets_its_replicas_back_after_de
     let node_id = follower(&cluster).await.node_id;
     let (before, processes) =
         (replica_ids(&cluster, node_id).await, cluster.process_ids().unwrap());
+    pause_scheduler(&cluster, true).await;
     disks.fill(FOLLOWER, 0).unwrap();
     wait_for_disks_of(&cluster, 1, admin_v1::DiskState::Full).await;
     for (rpc, ids) in doomed {
+        // The other program also takes what the log gives back, so the follower misses the deletes.
+        disks.fill(FOLLOWER, 0).unwrap();
         let delete = |id| v1::BatchDeleteAnchorsItem { id, ..Default::default() };
         let items = ids.into_iter().map(delete).collect();
         let batch = v1::BatchDeleteAnchorsRequest { items, request_id: request_id() };
@@ -169,13 +180,13 @@ async fn a_follower_full_of_anchors_without_maps_gets_its_replicas_back_after_de
             || async { rpc.anchors().batch_delete_anchors(rpc.request(batch.clone())).await };
         until("the deletes", send).await;
     }
+    pause_scheduler(&cluster, false).await;
     until("a replica is given up", || async {
         let now = replica_ids(&cluster, node_id).await;
         if now == before { Err(format!("{now:?}")) } else { Ok(()) }
     })
     .await;
-    // The disk counts as normal, but has no room for a replica until the state is compacted.
-    disks.fill(FOLLOWER, 33 << 20).unwrap();
+    // The disk then counts as normal, but has no room for that replica until the state is compacted.
     wait_for_disks(&cluster, admin_v1::DiskState::Normal).await;
     cluster.wait_healthy().await;
     assert_eq!(replica_ids(&cluster, node_id).await.len(), before.len());
