@@ -170,8 +170,13 @@ impl Client {
     /// As [`Client`] says.
     pub async fn create_token(
         &self,
-        request: v1::CreateTokenRequest,
+        mut request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, ClientError> {
+        // Release 0.8.0 ignores the field `maps`, and takes a missing scope for the whole account.
+        if request.maps && !request.search && request.scope.is_none() {
+            let kind = Some(v1::token_scope::Kind::KnownIdsWithMaps(true));
+            request.scope = Some(v1::TokenScope { kind });
+        }
         let call = Call {
             method: method::CREATE_TOKEN,
             target: Target::Any,

@@ -109,6 +109,21 @@ impl Requested {
     /// Refuses a new URL beside another unless the request says whether they share their users: `sub` is
     /// unique only within an issuer (OpenID Connect Core section 5.7).
     fn check_prefix(&self, trusted: &[Issuer]) -> Result<(), FieldError> {
+        let own = &self.issuer.subject_prefix;
+        let overlaps = |known: &&Issuer| {
+            let other = &known.subject_prefix;
+            known.url != self.issuer.url
+                && !(own.is_empty() || other.is_empty())
+                && (own.starts_with(other) || other.starts_with(own))
+        };
+        if let Some(other) = trusted.iter().find(overlaps) {
+            let problem = format!(
+                "must not overlap the prefix of {}, whose users would be this issuer's too: give \
+                 another (--subject-prefix)",
+                other.url
+            );
+            return Err(FieldError::invalid("trusted_issuer.subject_prefix", problem));
+        }
         let is_known = trusted.iter().any(|known| known.url == self.issuer.url);
         let Some(other) = trusted.first().filter(|_| !is_known && !self.has_prefix) else {
             return Ok(());
@@ -151,7 +166,13 @@ fn replaced<'a>(issuer: &Issuer, trusted: &'a [Issuer]) -> Option<&'a Issuer> {
 
 /// Refuses settings that give tokens in use the anchors of others.
 fn check_limits_stay(issuer: &Issuer, trusted: &[Issuer]) -> Result<(), FieldError> {
+    let renames =
+        |known: &Issuer| known.url == issuer.url && known.subject_prefix != issuer.subject_prefix;
     let lifted = match replaced(issuer, trusted) {
+        _ if trusted.iter().any(renames) => {
+            "become other subjects, with other anchors and blocks; to keep them, leave out \
+             `subject_prefix` (--subject-prefix)"
+        }
         Some(known) if known.own && !issuer.own => {
             "change the anchors of others; to keep that limit, set `own` (--own) again"
         }

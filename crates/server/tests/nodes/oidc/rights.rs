@@ -93,7 +93,11 @@ async fn namesakes_of_two_issuers_are_different_users_unless_they_are_shared_on_
         cluster.anchors(0, &namesake).get_anchor(request).await.err().map(reason)
     };
     assert_eq!(read().await, Some(Reason::AnchorNotFound));
-    set(&cluster, account, prefixed(&second, ""), false).await.unwrap();
+    let refused = set(&cluster, account, prefixed(&first, "b"), true).await;
+    assert_refused(refused, Reason::FieldInvalid, "must not overlap");
+    let refused = set(&cluster, account, prefixed(&second, ""), false).await;
+    assert_refused(refused, Reason::FieldInvalid, "--widen");
+    set(&cluster, account, prefixed(&second, ""), true).await.unwrap();
     assert_eq!(read().await, None);
     cluster.stop_all().await;
 }
