@@ -25,3 +25,22 @@ async fn a_demo_starts_without_anchors_and_gives_each_node_its_id() {
     let log = std::fs::read_to_string(directory.path().join("data/a1.log")).unwrap();
     assert!(log.contains("\"cache_mib\":64"), "the nodes share one machine: {log}");
 }
+
+#[tokio::test]
+async fn a_demo_refuses_an_export_without_its_maps() {
+    let (_permit, directory) = (reserve_nodes(3).await, tempfile::tempdir().unwrap());
+    let map = serde_json::json!({"format": "orb/1", "size_bytes": 1, "sha256": "ab".repeat(32)});
+    let row = serde_json::json!({"latitude": 1, "longitude": 2, "feature_map": map});
+    std::fs::write(directory.path().join("one.ndjson"), row.to_string()).unwrap();
+    let mut command = Command::new(anchorhold().unwrap());
+    command.args(["demo", "--anchors=one.ndjson", "--data-dir=data"]).current_dir(directory.path());
+    command.env("XDG_RUNTIME_DIR", directory.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut demo = command.spawn().unwrap();
+    let mut lines = BufReader::new(demo.stdout.as_mut().unwrap()).lines().map_while(Result::ok);
+    if lines.any(|line| line.ends_with("/metrics")) {
+        kill_process(Pid::from_child(&demo), Signal::INT).unwrap();
+    }
+    let output = demo.wait_with_output().unwrap();
+    let words = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && words.contains("not in one.ndjson.maps"), "{words}");
+}

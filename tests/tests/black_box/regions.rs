@@ -142,7 +142,7 @@ async fn a_released_cluster_is_paired_loses_its_region_and_comes_back() {
     let (lost, changed) = lose_home_with_unsynced_writes(&terminal, &session).await;
     fail_over(&terminal).await;
 
-    let now = etags(&terminal.stdout("export"));
+    let now = etags(&terminal.stdout("export --no-feature-maps"));
     assert!(released.iter().all(|(id, etag)| now.get(id) == Some(etag)), "an old anchor differs");
     assert!(!now.contains_key(&lost));
     let error = session.get_anchor(changed.id.as_str()).await.unwrap_err();
@@ -156,9 +156,12 @@ async fn a_released_cluster_is_paired_loses_its_region_and_comes_back() {
     salvage(&terminal, &lost).await;
     assert_eq!(session.get_anchor(changed.id.as_str()).await.unwrap().anchor, Some(changed));
     session.get_anchor(lost.as_str()).await.unwrap();
-    let before = etags(&terminal.stdout("export"));
+    let before = etags(&terminal.stdout("export --no-feature-maps"));
     rejoin(&terminal).await;
-    assert!(etags(&terminal.stdout("export")) == before, "the way back has changed anchors");
+    assert!(
+        etags(&terminal.stdout("export --no-feature-maps")) == before,
+        "the way back has changed anchors"
+    );
     application.works().await;
 }
 
@@ -178,7 +181,8 @@ async fn switch_over_under_load(terminal: &Terminal, application: &Application, 
     let said = terminal.stdout(&format!("region switchover local --to {to} --wait"));
     assert!(said.contains(&format!("shards are served by {to}. Nothing was lost.")), "{said}");
     stop.send(()).unwrap();
-    let (ids, stored) = (writer.await.unwrap(), etags(&terminal.stdout("export")));
+    let (ids, stored) =
+        (writer.await.unwrap(), etags(&terminal.stdout("export --no-feature-maps")));
     assert!(ids.iter().all(|id| stored.contains_key(id)));
     application.works().await;
 }

@@ -47,6 +47,12 @@ pub(super) async fn load(
         let problem = format!("{}:{line}: {problem}", source.name);
         return Err(Failure::new(Exit::Usage, problem, "mend the file").into());
     }
+    if scanned.maps_left_out != 0 || !scanned.maps_missing.is_empty() {
+        let problem = format!("{0} names feature maps that are not in {0}.maps", source.name);
+        let next = "put the export's maps there, or start the demo without --anchors and run \
+                    `anchorhold import FILE --no-feature-maps`";
+        return Err(Failure::new(Exit::Usage, problem, next).into());
+    }
     let api_key = account(&cluster, &admin).await?;
     let client = Client::connect(config(api_key.clone())).await?;
     let info = admin.get_server_info(admin_v1::GetServerInfoRequest {}).await?;

@@ -1,5 +1,6 @@
 //! `anchorhold export`: writes all anchors of the account, page by page.
 
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::MetadataExt as _;
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 use anchorhold_client::{Client, Reason, v1};
 use anchorhold_files::{AnchorRecord, FileFormat, Writer, counted, is_gzip};
 use anchorhold_proto::query::Expression;
+use anchorhold_proto::text::to_hex;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use flate2::Compression;
@@ -74,6 +76,8 @@ struct Written {
     anchors: u64,
     with_map: u64,
     with_lost_map: u64,
+    /// The hexadecimal hashes of the maps that the rows name.
+    named: BTreeSet<String>,
 }
 
 /// Feature maps fetched at once.
@@ -124,8 +128,9 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
     // What is no file may be standard output under another name, which must hold only anchors.
     let file = target.as_ref().filter(|target| target.part.is_some());
     let is_file = file.is_some();
-    let maps = maps.or(file.filter(|_| !args.no_feature_maps).map(|it| MapDir::beside(&it.path)));
-    let Written { anchors, with_map: feature_maps, with_lost_map } = if path.is_some_and(is_gzip) {
+    let beside = file.filter(|_| maps.is_none()).map(|it| MapDir::beside(&it.path));
+    let maps = maps.or(beside.clone().filter(|_| !args.no_feature_maps));
+    let written = if path.is_some_and(is_gzip) {
         let mut packed = GzEncoder::new(out, Compression::fast());
         let counts = write(&client, &args, request, maps.as_ref(), format, &mut packed).await?;
         packed.finish()?;
@@ -133,7 +138,13 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
     } else {
         write(&client, &args, request, maps.as_ref(), format, &mut { out }).await?
     };
+    let Written { anchors, with_map: feature_maps, with_lost_map, named } = written;
     target.map_or(Ok(()), Target::finish)?;
+    if let Some(beside) = beside {
+        let dir = beside.dir().display();
+        let cannot = || format!("the export is whole, but old maps in {dir} cannot be deleted");
+        beside.prune(&named).with_context(cannot)?;
+    }
     tell(&format!("{} exported", counted(anchors, "anchor")));
     match (counted(feature_maps, "feature map"), &maps) {
         _ if feature_maps == 0 => {}
@@ -200,7 +211,7 @@ async fn write(
     let mut page = pages.next_page().await?;
     let mut out = BufWriter::new(out);
     let mut file = Writer::begin(format, &mut out)?;
-    let (mut with_map, mut with_lost_map) = (0, 0);
+    let (mut with_map, mut with_lost_map, mut named) = (0, 0, BTreeSet::new());
     loop {
         if let Some(since) = args.changed_since {
             page.retain(|anchor| has_changed_since(anchor, since));
@@ -210,10 +221,11 @@ async fn write(
         }
         for anchor in page {
             with_map += u64::from(anchor.feature_map.is_some());
+            named.extend(anchor.feature_map.as_ref().map(|map| to_hex(&map.sha256)));
             file.add(&AnchorRecord::from(anchor))?;
         }
         if pages.is_at_end() {
-            return Ok(Written { anchors: file.end()?, with_map, with_lost_map });
+            return Ok(Written { anchors: file.end()?, with_map, with_lost_map, named });
         }
         page = pages.next_page().await?;
     }

@@ -67,7 +67,8 @@ pub struct ImportArgs {
     /// column for stays as it is
     #[arg(long, conflicts_with_all = ["keep_ids", "progress_file"])]
     update: bool,
-    /// With --update, also apply the rows of an export whose anchors were changed or deleted since
+    /// With --update, also apply the rows of an export whose anchors were changed or deleted since.
+    /// Erasures do not apply to it: it also creates the anchors of erased users again
     #[arg(long, requires = "update")]
     overwrite: bool,
     /// With --update, let an empty audience remove the stored one, which makes the anchor public

@@ -3,8 +3,10 @@
 //! Each map is a file named by the SHA-256 of its content, which is what the anchors in the other
 //! file say of it. Anchors with the same map share a file, and one that is there is not fetched again.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -81,7 +83,9 @@ impl MapDir {
             ..Default::default()
         };
         if self.problem(&summary).is_some() {
-            let path = Self::create(&self.0)?.path(&sha256);
+            let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0);
+            made.with_context(|| format!("cannot create {}", self.0.display()))?;
+            let path = self.path(&sha256);
             // Whoever breaks this off leaves no half of a map under its name. Two may write the same.
             let number = PARTS.fetch_add(1, Ordering::Relaxed);
             let part = path.with_extension(format!("{}-{number}.part", std::process::id()));
@@ -89,6 +93,31 @@ impl MapDir {
             written.with_context(|| format!("cannot write {}", path.display()))?;
         }
         Ok(summary)
+    }
+
+    /// Deletes the maps whose hexadecimal hashes are not in `named`, and half-written ones. Leaves a
+    /// symbolic link alone, because other exports may share its target.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or a file cannot be deleted.
+    pub(crate) fn prune(&self, named: &BTreeSet<String>) -> std::io::Result<()> {
+        if !fs::symlink_metadata(&self.0).is_ok_and(|it| it.is_dir()) {
+            return Ok(());
+        }
+        for entry in fs::read_dir(&self.0)? {
+            let entry = entry?;
+            let name = entry.file_name();
+            let Some((hash, rest)) = name.to_str().and_then(|it| it.split_at_checked(64)) else {
+                continue;
+            };
+            let is_hash = hash.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+            let is_part = rest.strip_suffix(".part").is_some_and(|it| it.starts_with('.'));
+            let is_unused = is_part || (rest.is_empty() && !named.contains(hash));
+            if is_hash && is_unused && !entry.file_type()?.is_dir() {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
     }
 
     /// Reads a map.

@@ -74,8 +74,10 @@ pub(super) fn check_rows(source: &Source, scanned: &Scan, may_skip: bool) -> any
         let problem = "latitude and longitude seem swapped, so the rows that are in range would be \
                        misplaced; nothing was imported";
         let next = match source.options.mapping.swaps_lat_lon {
-            true => "leave out --swap-lat-lon, or mend the rows that are out of range",
-            false => "give --swap-lat-lon, or mend the rows that are out of range",
+            true => {
+                "mend or delete these rows; only if all rows are swapped, leave out --swap-lat-lon"
+            }
+            false => "mend or delete these rows; only if all rows are swapped, give --swap-lat-lon",
         };
         return Err(Failure::new(Exit::Usage, problem, next).into());
     }

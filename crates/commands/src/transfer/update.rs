@@ -56,9 +56,6 @@ pub(super) struct Compared {
     pub(super) outdated: Vec<(u64, String)>,
     /// The aliases of the outdated rows whose anchors were deleted.
     pub(super) deleted: BTreeSet<String>,
-    first_deleted: Vec<(u64, String)>,
-    /// Whether an anchor has the id of its row, so that the file was exported from this account.
-    has_exported_anchor: bool,
     /// Only of a pass that does not write.
     pub(super) remarks: Remarks,
 }
@@ -115,9 +112,10 @@ impl Compared {
                 keep(&mut self.outdated, problem);
             }
             Outcome::Deleted => {
+                self.changes.outdated += 1;
                 self.deleted.insert(alias.clone());
                 keep(
-                    &mut self.first_deleted,
+                    &mut self.outdated,
                     format!("the anchor {} was deleted after the export", in_quotes(alias)),
                 );
             }
@@ -126,21 +124,6 @@ impl Compared {
                 keep(&mut self.bad, problem);
             }
         }
-    }
-
-    /// Decides about the rows whose anchors seem deleted, once all rows have been seen. If no other anchor
-    /// of the export exists either, the account is being filled anew, as in another cluster.
-    fn finish(mut self) -> Self {
-        let deleted = self.deleted.len() as u64;
-        if self.has_exported_anchor {
-            self.changes.outdated += deleted;
-            self.outdated.append(&mut self.first_deleted);
-            self.outdated.sort();
-        } else {
-            self.changes.created += deleted;
-            self.deleted.clear();
-        }
-        self
     }
 }
 
@@ -158,7 +141,6 @@ impl Updater<'_> {
             for (row, old) in
                 rows.iter().zip(&stored).filter_map(|(it, old)| Some((it, old.as_ref()?)))
             {
-                compared.has_exported_anchor |= row.exported_id().is_some_and(|id| id == old.id);
                 if !writes {
                     compared.remarks.compare_names(
                         row,
@@ -187,7 +169,8 @@ impl Updater<'_> {
             let problem = format!("{} has changed while it was read", self.source.name);
             return Err(Failure::new(Exit::Conflict, problem, "run this again").into());
         }
-        Ok(compared.finish())
+        compared.outdated.sort();
+        Ok(compared)
     }
 
     /// For each row the anchor that has its alias.

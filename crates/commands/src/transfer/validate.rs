@@ -25,11 +25,12 @@ pub struct Scan<S = Survey> {
     pub(crate) aliases: u64,
     /// Bad rows.
     pub bad_rows: u64,
-    /// Good rows with a feature map that is to be stored, and with one that is left out.
+    /// Good rows with a feature map that is to be stored.
     pub(crate) maps: u64,
-    pub(crate) maps_left_out: u64,
+    /// Good rows with a feature map that is left out.
+    pub maps_left_out: u64,
     /// Lines whose feature map is not where it should be, the first of them, and why.
-    pub(crate) maps_missing: Vec<(u64, String)>,
+    pub maps_missing: Vec<(u64, String)>,
     /// The first of the bad rows, with line and problem.
     pub bad: Vec<(u64, String)>,
     /// The first of the good rows.

@@ -22,6 +22,7 @@ async fn a_doubtful_row_is_refused_until_the_flag_that_the_error_names_is_given(
     }
     let (_, words) = shell.run("import - --skip-bad", b"lat,lon\n8,47\n139,35\n", 2);
     assert!(words.contains("seem swapped"), "{words}");
+    assert!(words.contains("mend or delete these rows; only if all rows are swapped"), "{words}");
     assert!(shell.run("import - --time-zone Asia/Tokyo", b"", 2).1.contains("+09:00"));
     assert_eq!(shell.anchors(), [""; 0]);
 }
@@ -60,6 +61,39 @@ async fn an_export_comes_back_with_its_maps_and_is_doubled_only_on_request() {
     let other = Shell::new(&cluster, shell.directory).await;
     other.json("import all.geojson", b"");
     assert_eq!(other.anchors(), anchors);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_anchor_stays_deleted_and_its_map_leaves_the_next_export() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    let directory = shell.directory.path().to_owned();
+    shell.json("import - --column alias=no", b"no,lat,lon\nann,1,2\n");
+    fs::write(directory.join("map"), [7; 1_000]).unwrap();
+    shell.json("anchor map put alias:ann map --format=orb/1", b"");
+    let count = |name: &str| fs::read_dir(directory.join(name)).unwrap().count();
+    for line in ["old.csv", "a.csv", "b.csv", "c.csv --feature-maps c.csv.maps"] {
+        shell.json(&format!("export {line}"), b"");
+    }
+    let maps = directory.join("a.csv.maps");
+    assert_eq!(fs::metadata(&maps).unwrap().permissions().mode() & 0o777, 0o700);
+    fs::write(maps.join(format!("{}.1-0.part", "a".repeat(64))), "half").unwrap();
+    fs::write(maps.join("notes"), "mine").unwrap();
+    shell.json("export a.csv", b"");
+    assert_eq!(count("a.csv.maps"), 2);
+
+    shell.run("anchor rm alias:ann", b"", 0);
+    for line in ["a.csv", "b.csv --no-feature-maps", "c.csv --feature-maps c.csv.maps"] {
+        shell.json(&format!("export {line}"), b"");
+    }
+    assert_eq!(["a.csv.maps", "b.csv.maps", "c.csv.maps"].map(count), [1, 0, 1]);
+    assert!(maps.join("notes").exists());
+
+    assert!(shell.run("import old.csv --update", b"", 5).1.contains("was deleted"));
+    assert_eq!(shell.anchors(), [""; 0]);
+    shell.json("import old.csv --update --overwrite", b"");
+    assert_eq!(shell.anchors().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
