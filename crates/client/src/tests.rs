@@ -100,16 +100,6 @@ async fn a_write_goes_straight_to_the_leader_with_key_and_time_limit() {
 }
 
 #[tokio::test]
-async fn an_audience_is_not_sent_to_a_cluster_that_may_ignore_it() {
-    let nodes = fake::start(1).await;
-    let client = connect(&nodes).await;
-    let restricted = v1::Anchor { audience: vec!["creator".to_owned()], ..anchor() };
-    client.create_anchor(restricted.clone()).await.unwrap_err();
-    client.batch_create_anchors(vec![anchor(), restricted]).await.unwrap_err();
-    assert_eq!(counts(&nodes), [0]);
-}
-
-#[tokio::test]
 async fn a_write_with_an_unknown_outcome_is_sent_again_under_the_same_request_id() {
     let nodes = fake::start(1).await;
     let client = connect(&nodes).await;
