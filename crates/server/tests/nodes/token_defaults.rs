@@ -39,7 +39,9 @@ pub(crate) async fn rights(cluster: &Cluster, token: &str, id: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_tokens_search_and_download_only_on_request_once_the_upgrade_is_finalized() {
-    let mut cluster = Cluster::start(1).await;
+    // A fast machine makes more calls as Bob than a subject may by default.
+    let mut cluster =
+        Cluster::start_with(1, |config| config.limits.subject_calls_per_second = 100_000).await;
     cluster.unfinalize().await;
     let key = cluster.account("app", 1).await;
     let id = cluster.put(&key, geo(47.0, 8.5, 0.0)).await.unwrap().id;
