@@ -51,7 +51,8 @@ fn value_at(text: &str) -> Option<(String, usize)> {
         Wrapper::Integer(number) | Wrapper::Fraction(number) => match number {
             // The digits stay as they are written. `NaN` and `Infinity` stay text.
             Value::String(digits) if digits.parse::<Number>().is_ok() => digits,
-            other => (other.is_string() || other.is_number()).then(|| other.to_string())?,
+            Value::String(_) | Value::Number(_) => number.to_string(),
+            Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => return None,
         },
         Wrapper::Date(time) if time.is_string() => time.to_string(),
         Wrapper::Date(time) => {
