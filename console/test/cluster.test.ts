@@ -447,7 +447,7 @@ await step("a confined token shows its area, until its key is revoked", async ()
   await shows(page, "#identity", "reader token of phone");
   await shows(page, "#map-status", /Live.*5 anchors in/);
   // A revocation fails unless every node confirms it, and zone c has only just started.
-  const isHealthy = () => demo.run("cluster", "status", "--check").then(() => true, () => false);
+  const isHealthy = (): Promise<boolean> => demo.run("cluster", "status", "--check").then(() => true, () => false);
   for (let tries = 0; tries < 300 && !(await isHealthy()); tries++) await page.waitForTimeout(200);
   await demo.run("account", "key", "revoke", "demo", demo.apiKey.split("_")[1] ?? "");
   await shows(page, "#sign-in-error", "not accepted any more");
