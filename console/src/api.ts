@@ -39,6 +39,14 @@ export interface Session {
 
 const CALL_TIMEOUT_MS = 8000;
 
+/** For a search whose result says that a shard is missing. A request drops a field that its message does not have. */
+export const ALLOW_PARTIAL = { allowPartial: true };
+
+/** Such a token cannot search, count or watch. */
+export function isForKnownIds({ who }: Credential): boolean {
+  return who.scope?.kind.case === "knownIds" || who.scope?.kind.case === "knownIdsWithMaps";
+}
+
 export function within(signal: AbortSignal): CallOptions {
   return { signal, timeoutMs: CALL_TIMEOUT_MS };
 }
@@ -70,6 +78,16 @@ export async function authenticate(secret: string): Promise<Credential> {
 /** The Connect code, such as `unauthenticated`. */
 export function codeOf(error: unknown): string {
   return error instanceof AnchorholdError ? error.code : "unknown";
+}
+
+/** Whether the credential is of no further use: it is revoked or expired, or its subject is blocked. */
+export function isRefusal(error: unknown): boolean {
+  return codeOf(error) === "unauthenticated" || (error instanceof AnchorholdError && error.reason === "SUBJECT_BLOCKED");
+}
+
+/** Whether an item's error says that the caller sees no such anchor: its code is NOT_FOUND or PERMISSION_DENIED. */
+export function isAbsent({ code }: { code: number }): boolean {
+  return code === 5 || code === 7;
 }
 
 /** Whether no answer came at all. An error that a node has sent has no cause. */

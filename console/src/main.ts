@@ -1,17 +1,17 @@
-// The console's entry point: the header, the two pages, and the notice for a node that does not answer.
+// The console's entry point: the header, the two pages, and the notice for a node or shards that do not answer.
 
 import { Health } from "../gen/anchorhold/admin/v1/cluster_service_pb.js";
 import { AccessRole } from "../gen/anchorhold/v1/token_service_pb.js";
-import { explain, isUnreachable, type Session } from "./api.js";
+import { explain, isForKnownIds, isUnreachable, type Session } from "./api.js";
 import { healthTone } from "./cluster/history.js";
 import { ClusterPage } from "./cluster/page.js";
 import { badge } from "./cluster/regions.js";
 import { byId, el, update, withAttributes } from "./dom.js";
-import { clock, distance, utc, words } from "./format.js";
+import { clock, counted, distance, utc, words } from "./format.js";
 import { MapPage } from "./map/page.js";
 import { SignIn } from "./sign-in.js";
 import { followTheme } from "./theme.js";
-import { followTopology, nodeName, type Topology } from "./topology.js";
+import { followTopology, nodeName, readCluster, readRoutes, type Topology } from "./topology.js";
 import { zoneKey, Zones } from "./zones.js";
 
 const OTHER_NODES_MAX = 5;
@@ -28,15 +28,35 @@ function start(session: Session): void {
   update(byId("health"));
   mapPage.start(session);
   clusterPage.start(session);
-  followTopology(session, (topology) => {
+  const show = (topology: Topology, silent = 0): void => {
     last = topology;
     zones.learn(topology.places.values());
-    clearOutage();
+    if (silent > 0) showSilentShards(silent, topology);
+    else clearOutage();
     const health = topology.health?.status.health;
     update(byId("health"), health !== undefined && badge(healthTone(health), words(Health[health])));
     mapPage.setTopology(topology);
     clusterPage.setTopology(topology);
-  }, (error) => showOutage(error, last));
+  };
+  const { account, admin } = session;
+  if (admin) followTopology(session, admin, readCluster, show, (error) => showOutage(error, last));
+  // The node would take such a token's probes for guessed ids.
+  if (!account || isForKnownIds(account)) return;
+  followTopology(session, account, readRoutes, (routes) => {
+    mapPage.setQuorum(routes.silent === 0 ? routes.askedAt : undefined);
+    if (!admin) show(routes, routes.silent);
+  }, (error) => {
+    mapPage.setQuorum(undefined);
+    if (!admin) showOutage(error, last);
+  });
+}
+
+function showSilentShards(silent: number, { shards }: Topology): void {
+  document.body.classList.remove("stale");
+  update(byId("outage"),
+    el("strong", `No answer from ${silent} of the account's ${counted(shards.length, "shard")}. `),
+    "Their anchors cannot be written, and what you see of them may be out of date. The page keeps trying.",
+  );
 }
 
 function showIdentity({ account, admin }: Session): void {

@@ -1,6 +1,6 @@
 // The sign-in dialog. Keys stay in the page's memory: a reload signs out.
 
-import { authenticate, codeOf, type Credential, explain, type Session } from "./api.js";
+import { authenticate, type Credential, explain, isRefusal, type Session } from "./api.js";
 import { byId, inputById, update } from "./dom.js";
 
 /** A larger file is not a key file. */
@@ -87,7 +87,7 @@ export class SignIn {
     this.running = new AbortController();
     const { signal } = this.running;
     const checkRefusal = (credential: Credential, error: unknown): void => {
-      if (signal.aborted || codeOf(error) !== "unauthenticated") return;
+      if (signal.aborted || !isRefusal(error)) return;
       if (credential === this.admin) this.admin = undefined;
       else this.account = undefined;
       this.start();

@@ -8,9 +8,11 @@ import {
   type Operator, PlacementService, type Refusal, type ZoneHeadroom,
 } from "../gen/anchorhold/admin/v1/placement_service_pb.js";
 import { type ListRegionsResponse, RegionService } from "../gen/anchorhold/admin/v1/region_service_pb.js";
+import { AnchorService } from "../gen/anchorhold/v1/anchor_service_pb.js";
 import type { KeyRange, ReplicaRole } from "../gen/anchorhold/v1/common_pb.js";
 import { RoutingService } from "../gen/anchorhold/v1/routing_service_pb.js";
-import { type CallOptions, type Credential, isAborted, type Session, sleep, within } from "./api.js";
+import { type Credential, isAborted, isAbsent, type Session, sleep, within } from "./api.js";
+import { idWithin } from "./map/cells.js";
 
 export interface Place {
   id: bigint;
@@ -45,6 +47,14 @@ export interface Topology {
   health?: Health;
 }
 
+/** What an API key or a token sees. Only a shard that has just answered a read has a leader. */
+export interface Routes extends Topology {
+  /** When those reads began, by `performance.now()`. */
+  askedAt: number;
+  /** How many shards did not answer. */
+  silent: number;
+}
+
 /** What only the cluster page shows. A part whose call failed is unset. */
 export interface Placement {
   regions: ListRegionsResponse | undefined;
@@ -55,6 +65,8 @@ export interface Placement {
 
 const POLL_INTERVAL_MS = 1500;
 const PAGE_SIZE = 1000;
+/** Leaves time for an election. */
+const PROBE_TIMEOUT_MS = 5000;
 
 /** Calls `step` again and again while the page is visible, until the session ends. */
 export async function poll(signal: AbortSignal, step: () => Promise<void>): Promise<void> {
@@ -64,15 +76,14 @@ export async function poll(signal: AbortSignal, step: () => Promise<void>): Prom
   }
 }
 
-export function followTopology(
-  session: Session, onTopology: (topology: Topology) => void, onError: (error: unknown) => void,
+export function followTopology<Seen extends Topology>(
+  session: Session, credential: Credential, read: (credential: Credential, signal: AbortSignal) => Promise<Seen>,
+  onTopology: (topology: Seen) => void, onError: (error: unknown) => void,
 ): void {
-  const credential = session.admin ?? session.account;
-  if (!credential) return;
-  const read = session.admin ? readCluster : readRoutes;
   void poll(session.signal, async () => {
     try {
-      onTopology(await read(credential, within(session.signal)));
+      const topology = await read(credential, session.signal);
+      if (!isAborted(session.signal)) onTopology(topology);
     } catch (error) {
       session.checkRefusal(credential, error);
       if (!isAborted(session.signal)) onError(error);
@@ -80,16 +91,25 @@ export function followTopology(
   });
 }
 
-async function readRoutes(account: Credential, options: CallOptions): Promise<Topology> {
-  const { nodes, routes, nodeId } = await account.client(RoutingService).getRoutes({}, options);
+/** A node names the leaders that it knew last, also when they are dead. A linearizable read of one id shows that a shard has a quorum. */
+export async function readRoutes(account: Credential, signal: AbortSignal): Promise<Routes> {
+  const { nodes, routes, nodeId } = await account.client(RoutingService).getRoutes({}, within(signal));
+  const probes = routes.map(({ range }) => range && idWithin(account.who.account, range));
+  const [askedAt, ids, unanswered] = [performance.now(), probes.filter((it) => it !== undefined), new Set<string | undefined>()];
+  for (let at = 0; at < ids.length; at += PAGE_SIZE) {
+    const request = { ids: ids.slice(at, at + PAGE_SIZE) };
+    const { results } = await account.client(AnchorService).batchGetAnchors(request, { signal, timeoutMs: PROBE_TIMEOUT_MS });
+    for (const { id, result } of results) if (result.case === "error" && !isAbsent(result.value)) unanswered.add(id);
+  }
   const places = new Map(nodes.map(({ nodeId: id, region, zone, address }) => [id, { id, region, zone, address }]));
-  const shards = routes.map(({ shardId, range, leaderNodeId, replicas }) => (
-    { id: shardId, range, leader: places.get(leaderNodeId), replicas }
+  const shards = routes.map(({ shardId, range, leaderNodeId, replicas }, at) => (
+    { id: shardId, range, leader: unanswered.has(probes[at]) ? undefined : places.get(leaderNodeId), replicas }
   ));
-  return { time: new Date(), nodeId, places, shards };
+  return { time: new Date(), nodeId, places, shards, askedAt, silent: unanswered.size };
 }
 
-async function readCluster(admin: Credential, options: CallOptions): Promise<Topology> {
+export async function readCluster(admin: Credential, signal: AbortSignal): Promise<Topology> {
+  const options = within(signal);
   const cluster = admin.client(ClusterService);
   const [status, listed, pages] = await Promise.all([
     cluster.getClusterStatus({}, options),

@@ -6,7 +6,7 @@ import { getPriority, setPriority } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { firstKey, indexAt, keyOfId, toVector } from "../src/map/cells.js";
-import { launchBrowser, shows, signIn, startDemo, WINDOW } from "./demo.js";
+import { launchBrowser, searchFor, shows, signIn, startDemo, WINDOW } from "./demo.js";
 import { drop, exif, turnedJpeg } from "./photos.js";
 import { createRooms, showsDots } from "./room.js";
 
@@ -41,17 +41,8 @@ page.on("console", (message) => {
 const draws = (text: string): Promise<void> => page.locator(`canvas[aria-label*="${text}"]`).waitFor();
 const idIn = (text: string): string => /[\da-f]{8}-[\da-f-]{27}/.exec(text)?.[0] ?? assert.fail(text);
 const zone = (name: string): string => `section[aria-label="local/${name}"] > header`;
-
-async function search(text: string): Promise<void> {
-  await page.getByRole("searchbox").fill(text);
-  await page.keyboard.press("Enter");
-}
-
-async function call(method: string, request: object): Promise<{ anchor: { id: string } }> {
-  const headers = { authorization: `Bearer ${demo.apiKey}`, "content-type": "application/json" };
-  const response = await fetch(new URL(`/anchorhold.v1.AnchorService/${method}`, demo.console_url), { method: "POST", headers, body: JSON.stringify(request) });
-  return response.ok ? await response.json() as { anchor: { id: string } } : assert.fail(await response.text());
-}
+const search = (text: string): Promise<void> => searchFor(page, text);
+const { call } = demo;
 
 /** The meters from the selected anchor to each of these elements of the plan, to the right and up. The grid's numbers give the scale. */
 function offsetsOnPlan(selector: string): Promise<number[][]> {
@@ -198,10 +189,14 @@ await step("bidirectional overrides are escaped, in lists and on the plan", asyn
 
 await step("local spaces are listed without reading all anchors", async () => {
   for (const space of ["0", "268435455"]) await demo.run("anchor", "create", "--space", space, "--x", "1", "--y", "1", "--z", "0");
-  const before = urls.length;
+  let listings = 0;
+  // The open anchor's links and its space are listed meanwhile.
+  page.on("request", (request) => {
+    if (request.url().endsWith("/ListAnchors") && !/"(linkedTo|space)"/.test(request.postData() ?? "")) listings++;
+  });
   await page.getByRole("heading", { name: "Local spaces" }).click();
   await shows(page, "#spaces", /^Space 0.*Space 7lab.*Space 9.*Space 268435455[^S]*$/);
-  assert.equal(urls.slice(before).filter((url) => url.endsWith("/ListAnchors")).length, 3);
+  assert.equal(listings, 3);
   await page.getByRole("button", { name: "Space 7" }).click();
   await shows(page, "#plan-status", "Local space 7 · 30 anchors");
 });

@@ -22,6 +22,8 @@ export interface Demo extends Description {
   adminKey: string;
   /** Runs a command against the demo, and returns its output. */
   run: (...command: string[]) => Promise<string>;
+  /** Calls a method of `AnchorService` with the API key. */
+  call: (method: string, request: object) => Promise<{ anchor: { id: string } }>;
   stop: () => Promise<void>;
 }
 
@@ -54,7 +56,15 @@ export async function startDemo(anchorsCsv: string, ...settings: string[]): Prom
   const run = async (...command: string[]): Promise<string> => (
     (await promisify(execFile)(binary, [...command, "--demo", dataDir], { env })).stdout.trim()
   );
-  return { ...description, apiKey: key(description.api_key_file), adminKey: key(description.admin_key_file), run, stop };
+  const apiKey = key(description.api_key_file);
+  const call: Demo["call"] = async (method, request) => {
+    const headers = { authorization: `Bearer ${apiKey}`, "content-type": "application/json" };
+    const url = new URL(`/anchorhold.v1.AnchorService/${method}`, description.console_url);
+    const response = await fetch(url, { method: "POST", headers, body: JSON.stringify(request) });
+    if (!response.ok) throw new Error(await response.text());
+    return await response.json() as { anchor: { id: string } };
+  };
+  return { ...description, apiKey, adminKey: key(description.admin_key_file), run, call, stop };
 }
 
 function describe(child: ChildProcess): Promise<Description> {
@@ -82,6 +92,11 @@ export function launchBrowser(...flags: string[]): Promise<Browser> {
 export async function signIn(page: Page, apiKey: string, adminKey: string): Promise<void> {
   await page.locator("#account-key").fill(apiKey);
   await page.locator("#admin-key").fill(adminKey);
+  await page.keyboard.press("Enter");
+}
+
+export async function searchFor(page: Page, text: string): Promise<void> {
+  await page.getByRole("searchbox").fill(text);
   await page.keyboard.press("Enter");
 }
 

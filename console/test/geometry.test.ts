@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { children, EARTH_END, FACES, indexAt, indexesIn, pointOf, toVector } from "../src/map/cells.js";
+import { create } from "@bufbuild/protobuf";
+import { KeyRangeSchema } from "../gen/anchorhold/v1/common_pb.js";
+import { children, EARTH_END, FACES, firstKey, idWithin, indexAt, indexesIn, keyOfId, pointOf, toVector } from "../src/map/cells.js";
 import { joinTiles } from "../src/map/counts.js";
 import { readExif } from "../src/map/exif.js";
 import { parseQuery } from "../src/map/search.js";
@@ -77,4 +79,14 @@ await test("damaged EXIF gives plausible values or none", () => {
       assert.ok((!focal || (focal.ratio >= 0.15 && focal.ratio <= 100)) && Math.abs(lon) <= 180 && Math.abs(lat) <= 90, `byte ${at}`);
     }
   }
+});
+
+await test("a range that can hold an anchor has an id to probe it with", () => {
+  const bytes = (key: bigint): Uint8Array => Buffer.from(key.toString(16).padStart(32, "0"), "hex");
+  const within = (start: bigint, end: bigint): string | undefined => idWithin(1, create(KeyRangeSchema, { start: bytes(start), end: bytes(end) }));
+  assert.equal(within(1n << 96n, 2n << 96n), "00000001-0000-8000-8400-000000000000");
+  const inCell = firstKey(1, 12_345) + 7n;
+  assert.equal(keyOfId(within(inCell, inCell + 1n) ?? ""), inCell);
+  assert.equal(within(1n << 96n, firstKey(1, 0)), undefined);
+  assert.equal(within((2n << 96n) - 1n, 2n << 96n), undefined);
 });

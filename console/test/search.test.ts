@@ -16,6 +16,16 @@ await test("a spelling that may be plain text is an expression only in the secon
   assert.deepEqual(parseQuery("createTime=2027"), { kind: "filter", filter: { properties: { createTime: "2027" } }, text: "createTime=2027" });
 });
 
+await test("a position is read in its usual spellings", () => {
+  for (const text of ["47.4647, 8.5492", "47.4647° N, 8.5492° E", "(47.4647, 8.5492)", "47,4647 8,5492", "47,4647; 8,5492", "8.5492e 47.4647n"]) {
+    assert.deepEqual(parseQuery(text), { kind: "near", position: [8.5492, 47.4647] }, text);
+  }
+  for (const text of ["33.5°S 70.25°W", "−33.5,−70.25", "-33,5, -70,25"]) assert.deepEqual(parseQuery(text), { kind: "near", position: [-70.25, -33.5] }, text);
+  assert.deepEqual(parseQuery("47,8"), { kind: "near", position: [8, 47] });
+  for (const text of ["91, 0", "0, 181", "1 N, 2 S", "-1 S, 2 E"]) assert.throws(() => parseQuery(text), /^Error: write a/, text);
+  for (const text of ["47", "1,2,3,4", "1 2 3", "47 North"]) assert.equal(parseQuery(text).kind, "word", text);
+});
+
 await test("conditions in plain text are rewritten as an expression", () => {
   for (const [text, expression] of [
     ['country = "CH"', 'properties.country = "CH"'],
@@ -30,6 +40,10 @@ await test("conditions in plain text are rewritten as an expression", () => {
     ['a==b"\\', String.raw`properties.a = "b\"\\"`],
     ["tag:pump,valve", '(tags:"pump" OR tags:"valve")'],
     ['status in (open, "a,b") and a=1', 'properties.status IN ("open", "a,b") AND properties.a = "1"'],
+    ["priority > 3", "properties.priority > 3"],
+    ["priority>=3", "properties.priority >= 3"],
+    ["status != open", 'properties.status != "open"'],
+    ["tags:pump", 'tags:"pump"'],
     ['name:"heath"', 'properties.name:"heath"'],
   ] as const) assert.equal(suggestExpression(text), expression);
   for (const text of ["country=CH", "country = CH", "name=Bed and Breakfast", "a=b=c", "a=", "tag:a b", "creator:ann", "Zurich", "Inn in Bern"]) {

@@ -2,7 +2,7 @@
 
 import { Health } from "../../gen/anchorhold/admin/v1/cluster_service_pb.js";
 import { ReplicaRole } from "../../gen/anchorhold/v1/common_pb.js";
-import { isAborted, type Session } from "../api.js";
+import { isAborted, isForKnownIds, type Session } from "../api.js";
 import { byId, type Child, el, swatch, table, update } from "../dom.js";
 import { bytes, clock, counted, thousands, words } from "../format.js";
 import { nodeName, type Placement, poll, readAccounts, readPlacement, type Shard, shardName, type Topology } from "../topology.js";
@@ -24,12 +24,15 @@ export class ClusterPage {
   private calls: CallStats;
   private usage: Usage;
   private changes: Change[] = [];
+  private isBlind = false;
 
   constructor(private readonly zones: Zones) {}
 
   start({ account, admin, signal }: Session): void {
     [this.topology, this.placement, this.changes] = [undefined, undefined, []];
     [this.calls, this.usage] = [undefined, undefined];
+    this.isBlind = !admin && !!account && isForKnownIds(account);
+    byId("cluster-unseen").hidden = !this.isBlind;
     byId("usage-section").hidden = !admin;
     byId("calls-section").hidden = !admin;
     byId("account-only").hidden = !account || !!admin;
@@ -62,7 +65,7 @@ export class ClusterPage {
 
   render(): void {
     const { topology } = this;
-    byId("cluster-loading").hidden = !!topology;
+    byId("cluster-loading").hidden = !!topology || this.isBlind;
     byId("cluster-content").hidden = !topology;
     if (!topology || byId("cluster-page").hidden) return;
     update(byId("summary"), ...summary(topology));

@@ -122,6 +122,16 @@ export function keyOfId(id: string): bigint {
   return BigInt(`0x${id.replaceAll("-", "")}`);
 }
 
+/** An id that an anchor in `range` could have. Unset if the range holds none. */
+export function idWithin(account: number, range: KeyRange): string | undefined {
+  const [start, end] = keysOf(range);
+  const index = indexFrom(account, start);
+  // The version, the variant and the cell's last bit are the same in every id.
+  const isId = (start & ((0xfn << 76n) | (3n << 62n) | (1n << 58n))) === firstKey(0, 0);
+  const key = isId ? start : index < INDEX_END ? firstKey(account, index) : end;
+  return key < end ? key.toString(16).padStart(32, "0").replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-") : undefined;
+}
+
 /** A range as numbers, `[start, end)`. */
 export function keysOf(range: KeyRange): [bigint, bigint] {
   const toKey = (bytes: Uint8Array): bigint => bytes.reduce((key, byte) => (key << 8n) | BigInt(byte), 0n);

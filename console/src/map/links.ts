@@ -1,13 +1,12 @@
 // The links from and to one anchor.
 
 import type { Anchor, Link } from "../../gen/anchorhold/v1/anchor_pb.js";
-import { AnchorService } from "../../gen/anchorhold/v1/anchor_service_pb.js";
-import { type Credential, explain, within } from "../api.js";
+import { type Credential, explain } from "../api.js";
 import { button, type Child, el } from "../dom.js";
 import { distance } from "../format.js";
 import { localOf, positionOf, titleOf } from "./anchors.js";
 import { originIn, type Xyz } from "./scene.js";
-import { list } from "./search.js";
+import { list, readAnchors } from "./search.js";
 
 /** The anchor at the other end of a link. */
 export interface Neighbor {
@@ -49,13 +48,8 @@ function offsetOf({ xM, yM, zM }: Link): Xyz {
 }
 
 async function readOutgoing(account: Credential, { links }: Anchor, signal: AbortSignal): Promise<Neighbor[]> {
-  if (links.length === 0) return [];
-  const { results } = await account.client(AnchorService).batchGetAnchors({ ids: links.map((it) => it.anchorId) }, within(signal));
-  return links.map((link, index) => {
-    const outcome = results[index]?.result;
-    const anchor = outcome?.case === "anchor" ? outcome.value : undefined;
-    return { id: link.anchorId, anchor, at: originIn(offsetOf(link), link.orientation), isIncoming: false };
-  });
+  const anchors = await readAnchors(account, links.map((it) => it.anchorId), signal);
+  return links.map((link, index) => ({ id: link.anchorId, anchor: anchors[index], at: originIn(offsetOf(link), link.orientation), isIncoming: false }));
 }
 
 async function readIncoming(account: Credential, anchor: Anchor, signal: AbortSignal): Promise<Links> {

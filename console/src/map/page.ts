@@ -1,7 +1,7 @@
-// The map page: connects the canvas, the search box and the list of shards to a session.
+// The map page: connects the store, the canvas, the search box and the list of shards to a session.
 
 import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
-import { type Credential, explain, isAborted, type Session } from "../api.js";
+import { codeOf, type Credential, explain, isAborted, isForKnownIds, type Session } from "../api.js";
 import { button, byId, type Child, el, inputById, swatch, update, withAttributes } from "../dom.js";
 import { counted, thousands } from "../format.js";
 import type { Theme } from "../theme.js";
@@ -12,27 +12,28 @@ import { positionOf } from "./anchors.js";
 import { Canvas } from "./canvas.js";
 import { keyOfId, keysOf, type LonLat } from "./cells.js";
 import { readExtent } from "./counts.js";
-import { readLinks } from "./links.js";
 import { acceptPhotos } from "./photo.js";
 import { Results } from "./results.js";
-import { type FilterQuery, type Found, parseQuery, type Query, readAnchor, readLandmarks, search } from "./search.js";
+import { extentOf, type Found, keepsFilter, parseQuery, type Query, readLandmarks, search } from "./search.js";
 import { boundsOf, shardsOf, spansOf } from "./shard-shapes.js";
 import { SpaceList } from "./spaces.js";
-import { boundsAround } from "./tiles.js";
-import type { Filter } from "./viewport.js";
+import { Store } from "./store.js";
+import { suggestExpression } from "./suggestion.js";
+import { boundsAround, gridOf } from "./tiles.js";
 
 const SHARDS_LISTED_MAX = 200;
 
 export class MapPage {
   /** Unset if the browser cannot draw it. Searches work without it. */
   private readonly canvas: Canvas | undefined;
+  private readonly store = new Store();
   private readonly results: Results;
   private readonly spaces = new SpaceList((space) => void this.find({ kind: "space", space }, true));
   private readonly accounts = byId("account") as HTMLSelectElement;
   private session: Session | undefined;
-  private layer: AnchorLayer | undefined;
   private topology: Topology | undefined;
-  private filter: Filter = {};
+  /** While the results are those of the page's address: what they have replaced. */
+  private beforeLink: Parameters<Store["show"]> | undefined;
   private searching = new AbortController();
   /** Set while the first view of an account is being chosen. */
   private opening: AbortSignal | undefined;
@@ -48,16 +49,19 @@ export class MapPage {
     } catch {
       update(byId("map"), el("p.empty", "The map needs WebGL 2, which this browser does not offer. Search and the cluster page work without it."));
     }
-    this.results = new Results(this.canvas, {
+    const onChoose = (movesMap: boolean) => (id: string): void => void this.find({ kind: "id", id }, movesMap);
+    new AnchorLayer(this.store, this.canvas, onChoose(true));
+    this.results = new Results(this.store, this.canvas, {
       shardOf: (anchor) => this.shardOf(anchor),
-      readAnchor: async (anchor) => (this.session?.account ? readAnchor(this.session.account, anchor.id, this.session.signal) : anchor),
       readLandmarks: async ({ id }) => (this.session?.account ? readLandmarks(this.session.account, id, this.session.signal) : []),
-      readLinks: async (anchor) => (this.session?.account ? readLinks(this.session.account, anchor, this.session.signal) : { neighbors: [] }),
-      onChoose: (id) => void this.find({ kind: "id", id }, false),
+      onChoose: onChoose(false),
       onSearch: (text) => this.type(text),
     });
-    acceptPhotos((file) => void this.find({ kind: "photo", file, view: this.results.view, selected: this.results.selectedId }, true));
-    addEventListener("hashchange", () => this.followLink());
+    this.store.subscribe(() => this.renderFilter());
+    acceptPhotos((file) => void this.find({ kind: "photo", file, view: this.results.view, selected: this.store.open?.anchor.id }, true));
+    addEventListener("hashchange", ({ oldURL }) => {
+      if (!this.followLink() && location.hash === "" && oldURL.includes("#anchor=")) this.leaveLink();
+    });
     byId("search-form").addEventListener("submit", (event) => {
       event.preventDefault();
       this.submit(inputById("search").value.trim());
@@ -69,17 +73,14 @@ export class MapPage {
   start(session: Session): void {
     const isNewAccount = session.account?.who.account !== this.session?.account?.who.account;
     [this.session, this.topology, this.accountsListed] = [session, undefined, undefined];
-    this.results.show(undefined);
+    this.beforeLink = undefined;
+    this.store.start(session);
+    this.results.show(undefined, undefined);
     this.spaces.start(session);
     byId("search-form").hidden = !session.account;
     byId("admin-only").hidden = !!session.account || !session.admin;
-    this.layer = this.canvas && new AnchorLayer(session, this.canvas, {
-      onEvents: (events) => this.results.apply(events),
-      onLive: () => void this.results.refresh(),
-      onChoose: (anchor) => void this.find({ kind: "id", id: anchor.id }, true),
-    });
     if (isNewAccount && session.account && !session.account.who.scope) void this.open(session.account, session.signal);
-    this.setFilter(undefined);
+    this.followView();
     this.renderShards();
     if (this.followLink()) return;
     const scope = session.account?.who.scope?.kind;
@@ -101,10 +102,13 @@ export class MapPage {
     void this.listAccounts(topology.health?.status.accounts);
   }
 
-  /** A map that nobody sees holds no watch: browsers allow few connections to one host. */
+  /** `confirmedAt` is when all of the account's shards were seen to have a quorum. Unset if one does not answer. */
+  setQuorum(confirmedAt: number | undefined): void {
+    this.store.setQuorum(confirmedAt);
+  }
+
   followView(): void {
-    if (document.hidden || byId("map-page").inert) this.layer?.pause();
-    else if (!this.opening) this.layer?.follow();
+    this.store.setSight(!document.hidden && !byId("map-page").inert, this.canvas && !this.opening ? gridOf(this.canvas.view) : undefined);
   }
 
   private async listAccounts(count: number | undefined): Promise<void> {
@@ -122,8 +126,21 @@ export class MapPage {
   /** Shows the anchor that the page's address names. Returns whether it names one. */
   private followLink(): boolean {
     const id = new URLSearchParams(location.hash.slice(1)).get("anchor");
-    if (id) void this.find({ kind: "id", id }, true);
-    return !!id;
+    if (!id) return false;
+    const { found, filter, open } = this.store;
+    const before = this.beforeLink ?? [found, filter, open?.anchor];
+    void this.find({ kind: "id", id }, true);
+    this.beforeLink = before;
+    return true;
+  }
+
+  private leaveLink(): void {
+    const { beforeLink } = this;
+    if (!beforeLink) return;
+    this.beforeLink = undefined;
+    this.searching.abort();
+    this.results.show(...beforeLink);
+    if (beforeLink[0]) this.fit(beforeLink[0], undefined);
   }
 
   /** Searches as if the user had typed `text`. */
@@ -137,8 +154,7 @@ export class MapPage {
     if (location.hash.startsWith("#anchor=")) history.replaceState(null, "", "#");
     if (text === "") {
       this.searching.abort();
-      this.setFilter(undefined);
-      this.results.show(undefined);
+      this.results.show(undefined, undefined);
       return;
     }
     try {
@@ -148,10 +164,8 @@ export class MapPage {
     }
   }
 
-  private setFilter(query: FilterQuery | undefined): void {
-    this.filter = query?.filter ?? {};
-    this.layer?.setFilter(this.filter);
-    this.followView();
+  private renderFilter(): void {
+    const query = this.store.filter;
     update(byId("filter"), query && withAttributes(
       button("filter", "tag", () => this.type(""), `Only ${query.text} ×`), { "aria-label": `Remove the filter ${query.text}` },
     ));
@@ -161,29 +175,32 @@ export class MapPage {
     const { session } = this;
     if (!session?.account) return;
     const signal = this.beginSearch(session.signal);
+    this.beforeLink = undefined;
     this.results.wait();
-    let found: Found;
     try {
-      found = await search(session.account, query, this.filter, signal);
+      const found = await search(session.account, query, this.store.filter?.filter ?? {}, signal);
+      const extent = await extentOf(session.account, found, signal);
+      signal.throwIfAborted();
+      this.results.show(found, keepsFilter(query) ? this.store.filter : found.filter);
+      if (movesMap) this.fit(found, extent);
     } catch (error) {
       session.checkRefusal(session.account, error);
-      if (!isAborted(signal)) this.results.fail(explain(error), query.kind === "photo");
-      return;
+      const suggestion = query.kind === "filter" && codeOf(error) === "invalid_argument" ? suggestExpression(query.text) : undefined;
+      if (!isAborted(signal)) this.results.fail(explain(error), { keepsView: query.kind === "photo", suggestion });
     }
-    this.results.show(found);
-    if (found.filter || query.kind === "word" || query.kind === "either") this.setFilter(found.filter);
-    if (movesMap) this.fit(query, found);
   }
 
-  private fit(query: Query, { hits, space, extent }: Found): void {
+  private fit({ query, hits }: Found, extent: LonLat[] | undefined): void {
     if (query.kind === "photo") {
       void this.results.zoomToSelected();
       return;
     }
-    if (space) this.results.fitPlan(query.kind === "space");
-    const only = hits.length === 1 && query.kind !== "near" && query.kind !== "space" ? hits[0]?.anchor : undefined;
+    const isOnPlan = this.store.space !== undefined;
+    if (isOnPlan) this.results.fitPlan(query.kind === "space" ? extent : undefined);
+    if (query.kind === "space") return;
+    const only = hits.length === 1 && query.kind !== "near" ? hits[0]?.anchor : undefined;
     const positions = hits.map((it) => positionOf(it.anchor)).filter((it) => !!it);
-    if (only && (query.kind === "id" || only.featureMap || space)) void this.results.zoomToSelected();
+    if (only && (query.kind === "id" || only.featureMap || isOnPlan)) void this.results.zoomToSelected();
     else this.frame(query.kind === "near" ? [query.position, ...positions] : extent ?? positions);
   }
 
@@ -234,7 +251,7 @@ export class MapPage {
       return el("li", span ? button(key, "row", () => this.canvas?.show(boundsOf(span)), name, count) : el("div.row", name, count));
     });
     const isEmpty = this.topology?.health?.status.accounts === 0;
-    byId("shards-section").hidden = !this.session?.account && !this.session?.admin;
+    byId("shards-section").hidden = !this.session?.admin && (!this.session?.account || isForKnownIds(this.session.account));
     update(byId("shards"),
       rows.length > 0 ? el("ul.rows", ...rows) : el("p.hint", isEmpty ? "The cluster has no account yet." : "Loading shards…"),
       shards.length > rows.length && el("p.hint", `And ${thousands(shards.length - rows.length)} more.`),

@@ -11,7 +11,7 @@ import { bytes, counted } from "../format.js";
 import type { LonLat } from "./cells.js";
 import { type Exif, readExif } from "./exif.js";
 import type { Xy } from "./scene.js";
-import type { Found } from "./search.js";
+import type { Matches } from "./search.js";
 import type { Filter } from "./viewport.js";
 
 /** A circle that holds what the page shows. Without `space` it is on Earth, and `center` is a longitude and a latitude. */
@@ -75,7 +75,7 @@ export function acceptPhotos(onFile: (file: File) => void): void {
   });
 }
 
-export async function localizePhoto(account: Credential, query: PhotoQuery, filter: Filter, signal: AbortSignal): Promise<Found> {
+export async function localizePhoto(account: Credential, query: PhotoQuery, filter: Filter, signal: AbortSignal): Promise<Matches> {
   const { pixels, preview, exif } = await readPhoto(query.file);
   const [width, height] = preview.size;
   const { ratio, sigma } = exif.focal ?? TYPICAL_FOCAL;

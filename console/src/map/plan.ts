@@ -1,7 +1,7 @@
 // The plan of a local space: its x-y plane with a metric grid. It covers the map while it is shown.
 
 import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
-import { byId } from "../dom.js";
+import { byId, type Child, el, update } from "../dom.js";
 import { counted } from "../format.js";
 import { localOf, titleOf } from "./anchors.js";
 import type { Circle } from "./photo.js";
@@ -15,6 +15,8 @@ export interface PlanContent {
   /** The ids of the search's results. */
   results: Set<string>;
   subject: Subject | undefined;
+  /** Says whether it is live. */
+  liveness: Child[];
 }
 
 const PIXELS_PER_M_MIN = 1e-4;
@@ -143,11 +145,11 @@ export class Plan {
 
   private draw(): void {
     if (!this.content) return;
-    const { sheet, content: { space, anchors, hasMore, results, subject } } = this;
+    const { sheet, content: { space, anchors, hasMore, results, subject, liveness } } = this;
     const placed = this.placed();
     const seen = placed.filter(({ at }) => isInSight(sheet, at));
     const at = placed.find((it) => it.anchor.id === subject?.anchor.id)?.at;
-    this.surface.replaceChildren(svg("svg.scene", {},
+    update(this.surface, svg("svg.scene", {},
       grid(sheet, true),
       ...(subject && at ? surroundings(subject, at, sheet.pixelsPerM) : []),
       ...titles(seen),
@@ -156,7 +158,7 @@ export class Plan {
     ));
     const count = `${counted(anchors.length, "anchor")}${hasMore ? ", and there may be more" : ""}`;
     const status = `Local space ${space} · ${count} · grid ${meters(gridStep(sheet.pixelsPerM))} · x → y ↑`;
-    if (byId("plan-status").textContent !== status) byId("plan-status").textContent = status;
+    update(byId("plan-status"), ...liveness, el("span", status));
     const keys = "Arrow keys move it, plus and minus zoom, Enter selects the anchor nearest to its center.";
     this.surface.ariaLabel = `Plan with ${counted(seen.length, "anchor")} in sight. ${keys}`;
   }

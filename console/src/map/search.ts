@@ -5,14 +5,16 @@ import { AnchorService, type ListAnchorsRequestSchema } from "../../gen/anchorho
 import type { Anchor } from "../../gen/anchorhold/v1/anchor_pb.js";
 import { type DescriptorKind, LandmarkMapSchema, type LocalizedAnchor } from "../../gen/anchorhold/v1/localization_service_pb.js";
 import { LocateService } from "../../gen/anchorhold/v1/locate_service_pb.js";
-import { codeOf, type Credential, explain, within } from "../api.js";
+import { ALLOW_PARTIAL, codeOf, type Credential, explain, isAbsent, within } from "../api.js";
 import { localOf } from "./anchors.js";
 import type { LonLat } from "./cells.js";
 import { count, readExtent } from "./counts.js";
+import type { WatchScope } from "./feed.js";
 import { localizePhoto, type PhotoQuery, type Preview } from "./photo.js";
+import { parsePosition } from "./positions.js";
 import { suggestExpression } from "./suggestion.js";
 import type { Filter } from "./viewport.js";
-import { asSearch, hasWord, withinExpression, wordExpression, type WordField } from "./words.js";
+import { anyOf, asSearch, candidatesExpression, hasWord, withinExpression, wordExpression, type WordField } from "./words.js";
 
 export type Query =
   | { kind: "near"; position: LonLat }
@@ -29,7 +31,7 @@ export interface FilterQuery {
   text: string;
 }
 
-export interface Found {
+export interface Matches {
   title: string;
   hits: { anchor: Anchor; distanceM?: number | undefined; localized?: LocalizedAnchor }[];
   note?: string | undefined;
@@ -37,14 +39,19 @@ export interface Found {
   suggestion?: string | undefined;
   /** How many anchors match. */
   total?: number | undefined;
-  /** Positions that span all matches, if `hits` are only some. */
-  extent?: LonLat[];
+  /** Covers all anchors that can become or cease to be matches. Unset if no watch does. */
+  watched?: WatchScope;
   /** What the map should be narrowed to. */
   filter?: FilterQuery | undefined;
-  /** The local space that was asked for, or that of the first hit. */
-  space?: { number: number; anchors: Anchor[]; isPartial: boolean };
+  /** The local space that was asked for, or whose plan a photo was dropped on. */
+  space?: number | undefined;
   /** `misses` say why it shows no anchor. An `id` is empty if the reason is not about one anchor. */
   photo?: { preview: Preview; misses: { id: string; text: string }[] };
+}
+
+export interface Found extends Matches {
+  /** Of a text that could be either of two queries, the one that was answered. */
+  query: Query;
 }
 
 /** The landmarks of one kind in a map. */
@@ -55,12 +62,12 @@ export interface MapPart {
 }
 
 export const LANDMARKS_FORMAT = "anchorhold.landmarks/1";
+export const PLAN_ANCHORS_MAX = 1000;
 
 const NEAREST = 8;
 /** Distances that differ by less are equal. */
 const TIE_M = 0.001;
 const LISTED_MAX = 50;
-const PLAN_ANCHORS_MAX = 1000;
 const TAG_BYTES_MAX = 64;
 /** Properties beside `name` in which a word is looked for, and the anchors that their names are taken from. */
 const OTHER_PROPERTIES_MAX = 6;
@@ -87,13 +94,8 @@ function asExpression(text: string): FilterQuery {
 }
 
 function parsePlain(text: string): Query {
-  const [, lat, lon] = /^([-+]?\d+(?:\.\d*)?)\s*[,\s]\s*([-+]?\d+(?:\.\d*)?)$/.exec(text) ?? [];
-  if (lat && lon) {
-    if (Math.abs(Number(lat)) > 90 || Math.abs(Number(lon)) > 180) {
-      throw new Error("write a latitude from -90 to 90, then a longitude from -180 to 180");
-    }
-    return { kind: "near", position: [Number(lon), Number(lat)] };
-  }
+  const position = parsePosition(text);
+  if (position) return { kind: "near", position };
   if (/^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/i.test(text)) return { kind: "id", id: text.toLowerCase() };
   if (text.startsWith("alias:")) return { kind: "id", id: text };
   if (text.startsWith("space:")) {
@@ -114,13 +116,35 @@ function withTag(tag: string): FilterQuery {
   return { kind: "filter", filter: { tagsAll: [tag] }, text: `tag:${tag}` };
 }
 
-/** `filter` is the map's, and narrows a search for the nearest anchors or by a photo. */
+/** Whether the map's filter narrows the query. Any other query replaces or removes the filter. */
+export function keepsFilter({ kind }: Query): boolean {
+  return kind === "near" || kind === "photo";
+}
+
+/** `filter` is the map's. */
 export async function search(account: Credential, query: Query, filter: Filter, signal: AbortSignal): Promise<Found> {
-  const found = await hitsOf(account, query, filter, signal);
-  signal.throwIfAborted();
-  // A photo that shows nothing leaves the plan open.
-  const number = localOf(found.hits[0]?.anchor)?.space ?? (query.kind === "photo" ? query.view?.space : undefined);
-  return found.space || number === undefined ? found : { ...found, space: await readSpace(account, number, signal) };
+  if (query.kind !== "either") return { ...await matchesOf(account, query, filter, signal), query };
+  const plain = await search(account, query.plain, filter, signal).catch(unless("not_found", "invalid_argument"));
+  return plain && plain.hits.length > 0 ? plain : search(account, asExpression(query.expression), filter, signal);
+}
+
+/** A photo is not localized again: only its anchors are read. */
+export async function searchAgain(account: Credential, found: Found, filter: Filter, signal: AbortSignal): Promise<Found> {
+  if (found.query.kind !== "photo") return search(account, found.query, filter, signal);
+  const anchors = await readAnchors(account, found.hits.map((it) => it.anchor.id), signal);
+  return { ...found, hits: found.hits.flatMap((hit, at) => (anchors[at] ? [{ ...hit, anchor: anchors[at] }] : [])) };
+}
+
+/** Positions that span all matches, on Earth or in the local space that was asked for. Unset if the hits do, or if they cannot be read. */
+export async function extentOf(account: Credential, { query, hits, total, filter }: Found, signal: AbortSignal): Promise<LonLat[] | undefined> {
+  if (total === hits.length) return undefined;
+  if (query.kind !== "space") return filter && readExtent(account, filter.filter, signal).catch(() => undefined);
+  const listing = await list(account, inSpace(query.space), PLAN_ANCHORS_MAX, signal).catch(() => undefined);
+  return listing?.anchors.map((it) => localOf(it)?.point).filter((it) => !!it);
+}
+
+export function inSpace(space: number): WatchScope {
+  return { space: { kind: { case: "local", value: space } } };
 }
 
 /** Of an anchor whose feature map has `LANDMARKS_FORMAT`. */
@@ -131,7 +155,7 @@ export async function readLandmarks(account: Credential, id: string, signal: Abo
   return [map, ...map.otherKinds].map(({ descriptorKind, positions }) => ({ kind: descriptorKind, positions }));
 }
 
-async function hitsOf(account: Credential, query: Query, filter: Filter, signal: AbortSignal): Promise<Found> {
+async function matchesOf(account: Credential, query: Exclude<Query, { kind: "either" }>, filter: Filter, signal: AbortSignal): Promise<Matches> {
   switch (query.kind) {
     case "near":
       return nearest(account, query.position, filter, signal);
@@ -139,15 +163,8 @@ async function hitsOf(account: Credential, query: Query, filter: Filter, signal:
       const { anchor } = await account.client(AnchorService).getAnchor({ id: query.id }, within(signal));
       return { title: "Found", hits: anchor ? [{ anchor }] : [] };
     }
-    case "space": {
-      const space = await readSpace(account, query.space, signal);
-      const found = { ...listed(`In local space ${query.space}`, space), space };
-      return space.isPartial ? withTotal(found, count(account, { space: { kind: { case: "local", value: query.space } } }, signal)) : found;
-    }
-    case "either": {
-      const plain = await hitsOf(account, query.plain, filter, signal).catch(unless("not_found", "invalid_argument"));
-      return plain && plain.hits.length > 0 ? plain : hitsOf(account, asExpression(query.expression), filter, signal);
-    }
+    case "space":
+      return { ...await firstOf(account, `In local space ${query.space}`, inSpace(query.space), signal), space: query.space };
     case "filter": {
       const found = await byFilter(account, query, signal);
       return query.filter.expression ? found : withSuggestion(found, query.text);
@@ -155,7 +172,8 @@ async function hitsOf(account: Credential, query: Query, filter: Filter, signal:
     case "word":
       return withSuggestion(await byWord(account, query.text, signal), query.text);
     case "photo":
-      return localizePhoto(account, query, filter, signal);
+      // A photo that shows nothing leaves the plan open.
+      return { ...await localizePhoto(account, query, filter, signal), space: query.view?.space };
   }
 }
 
@@ -166,7 +184,7 @@ function unless(...codes: string[]): (error: unknown) => undefined {
   };
 }
 
-function withSuggestion(found: Found, text: string): Found {
+function withSuggestion(found: Matches, text: string): Matches {
   return found.hits.length > 0 ? found : { ...found, suggestion: suggestExpression(text) };
 }
 
@@ -180,67 +198,86 @@ export async function readAnchor(account: Credential, id: string, signal: AbortS
   }
 }
 
-/** The first matches. If there are more, also how many and where. */
-async function byFilter(account: Credential, query: FilterQuery, signal: AbortSignal): Promise<Found> {
-  const { filter, text } = query;
-  const found = { ...listed(`With ${text}`, await list(account, { filter }, LISTED_MAX, signal)), filter: query };
-  if (found.total !== undefined) return found;
-  const [counted, extent] = await Promise.all([
-    withTotal(found, count(account, { filter }, signal)), readExtent(account, filter, signal).catch(() => []),
-  ]);
-  return { ...counted, extent };
+/** In the order of `ids`. An item is unset if there is no such anchor. */
+export async function readAnchors(account: Credential, ids: string[], signal: AbortSignal): Promise<(Anchor | undefined)[]> {
+  if (ids.length === 0) return [];
+  const { results } = await account.client(AnchorService).batchGetAnchors({ ids }, within(signal));
+  return results.map(({ result }) => {
+    if (result.case === "error" && !isAbsent(result.value)) throw new Error(result.value.message);
+    return result.case === "anchor" ? result.value : undefined;
+  });
 }
 
-async function withTotal(found: Found, counting: Promise<{ total: number }>): Promise<Found> {
+async function byFilter(account: Credential, query: FilterQuery, signal: AbortSignal): Promise<Matches> {
+  return { ...await firstOf(account, `With ${query.text}`, { filter: query.filter }, signal), filter: query };
+}
+
+/** The first anchors in `watched`, and how many it has. */
+async function firstOf(account: Credential, title: string, watched: WatchScope, signal: AbortSignal): Promise<Matches> {
+  const { anchors, isPartial } = await list(account, watched, LISTED_MAX, signal);
+  const found = { title, hits: anchors.map((anchor) => ({ anchor })), watched };
+  if (!isPartial) return { ...found, total: anchors.length };
+  const note = `These are the first ${anchors.length} by id.`;
   try {
-    return { ...found, total: (await counting).total };
+    const { total } = await count(account, watched, signal);
+    return { ...found, total, note: total > anchors.length ? note : undefined };
   } catch (error) {
-    return { ...found, note: `${found.note ?? ""} There may be more. ${explain(error)}` };
+    return { ...found, note: `${note} There may be more. ${explain(error)}` };
   }
 }
 
-/** Tries a word as an alias, a name and a tag. If it is none of them, as the value of other properties, and last as a part of a name or alias. */
-async function byWord(account: Credential, word: string, signal: AbortSignal): Promise<Found> {
-  const find = async (fields: WordField[]): Promise<Found | undefined> => {
+/** Tries a word as an alias, a name and a tag. If it is none of them, as the value of other properties and as a part of a name or alias. */
+async function byWord(account: Credential, word: string, signal: AbortSignal): Promise<Matches> {
+  const find = async (fields: WordField[]): Promise<Matches | undefined> => {
     const found = await inFields(account, word, fields, signal);
     if (!found || found.total === 0) return undefined;
     const matched = fields.filter((field) => found.hits.some((it) => hasWord(it.anchor, field, word)));
-    const isAll = found.total === found.hits.length;
-    // A few named anchors are shown among their neighbors.
-    const filter = isAll && !matched.includes("tag") ? undefined : found.filter;
-    return isAll ? { ...found, filter, title: `With ${matched.map((it) => asSearch(it, word)).join(" or ")}` } : found;
+    return found.total === found.hits.length ? { ...found, title: `With ${matched.map((it) => asSearch(it, word)).join(" or ")}` } : found;
+  };
+  const finished = (found: Matches, properties: string[]): Matches => {
+    // A few anchors are shown among their neighbors, unless the word is their tag.
+    const isFew = found.total === found.hits.length && !found.hits.some((it) => hasWord(it.anchor, "tag", word));
+    return { ...found, filter: isFew ? undefined : found.filter, watched: { filter: { expression: candidatesExpression(word, properties) } } };
   };
   const named = await find(["alias", { property: "name" }, "tag"]);
-  if (named) return named;
+  if (named) return finished(named, []);
   const sample = await list(account, { filter: {} }, SAMPLED_MAX, signal);
-  const names = [...new Set(sample.anchors.flatMap((it) => Object.keys(it.properties)))].filter((it) => it !== "name");
-  const others = names.slice(0, OTHER_PROPERTIES_MAX).map((property) => ({ property }));
-  const found = await find(others) ?? await withinNames(account, word, signal);
-  if (found && found.total !== 0) return found;
-  const note = `${found ? "" : "The whole text must match. "}For a property, write key=value.`;
-  return { title: `With the alias, name or tag ${word}`, hits: [], note };
+  const names = [...new Set(sample.anchors.flatMap((it) => Object.keys(it.properties)))].filter((it) => it !== "name").slice(0, OTHER_PROPERTIES_MAX);
+  const [exact, inNames] = await Promise.all([find(names.map((property) => ({ property }))), withinNames(account, word, signal)]);
+  const partial = inNames?.total === 0 ? undefined : inNames;
+  const found = exact && partial ? await bothKinds(account, word, exact, partial, signal) : exact ?? partial;
+  const note = `${inNames ? "" : "The whole text must match. "}For a property, write key=value.`;
+  return finished(found ?? { title: `With the alias, name or tag ${word}`, hits: [], note }, names);
+}
+
+/** The exact matches come first. */
+async function bothKinds(account: Credential, word: string, exact: Matches, partial: Matches, signal: AbortSignal): Promise<Matches> {
+  const hits = [...new Map([...exact.hits, ...partial.hits].map((it) => [it.anchor.id, it])).values()];
+  const found = { title: `${exact.title}, or with it in the name or alias`, hits: hits.slice(0, LISTED_MAX) };
+  if ([exact, partial].every((it) => it.total === it.hits.length) && hits.length <= LISTED_MAX) return { ...found, total: hits.length };
+  const expressions = [exact, partial].map((it) => it.filter?.filter.expression ?? "");
+  const expression = expressions.includes("") ? "" : anyOf(expressions);
+  const all = expression ? await byFilter(account, { kind: "filter", filter: { expression }, text: word }, signal) : undefined;
+  const note = `These are the first ${found.hits.length}, the exact matches first.${all?.total === undefined ? " There may be more." : ""}`;
+  return { ...found, total: all?.total, filter: all?.filter, note };
 }
 
 /** Unset if the word is too long for an expression. */
-async function withinNames(account: Credential, word: string, signal: AbortSignal): Promise<Found | undefined> {
+async function withinNames(account: Credential, word: string, signal: AbortSignal): Promise<Matches | undefined> {
   const expression = withinExpression(word);
-  if (!expression) return undefined;
-  const query: FilterQuery = { kind: "filter", filter: { expression }, text: `${word} in the name or alias` };
-  const found = await byFilter(account, query, signal);
-  // A few anchors are shown among their neighbors.
-  return found.total === found.hits.length ? { ...found, filter: undefined } : found;
+  return expression ? byFilter(account, { kind: "filter", filter: { expression }, text: `${word} in the name or alias` }, signal) : undefined;
 }
 
 /** By one expression. If that would be too long, by the first field that has the exact word. */
-async function inFields(account: Credential, word: string, fields: WordField[], signal: AbortSignal): Promise<Found | undefined> {
-  const by = (filter: Filter): Promise<Found> => byFilter(account, { kind: "filter", filter, text: word }, signal);
+async function inFields(account: Credential, word: string, fields: WordField[], signal: AbortSignal): Promise<Matches | undefined> {
+  const by = (filter: Filter): Promise<Matches> => byFilter(account, { kind: "filter", filter, text: word }, signal);
   const expression = wordExpression(word, fields);
   if (expression) return by({ expression });
   for (const field of fields) {
     if (field === "alias") {
       // Most words are no alias. Any other failure ends the listings too.
       const anchor = await readAnchor(account, `alias:${word}`, signal).catch(() => undefined);
-      if (anchor) return listed(word, { anchors: [anchor], isPartial: false });
+      if (anchor) return { title: word, hits: [{ anchor }], total: 1 };
     } else if (field !== "tag" || new TextEncoder().encode(word).length <= TAG_BYTES_MAX) {
       const found = await by(field === "tag" ? { tagsAll: [word] } : { properties: { [field.property]: word } });
       if (found.total !== 0) return found;
@@ -249,12 +286,8 @@ async function inFields(account: Credential, word: string, fields: WordField[], 
   return undefined;
 }
 
-async function readSpace(account: Credential, number: number, signal: AbortSignal): Promise<Listing & { number: number }> {
-  return { number, ...await list(account, { space: { kind: { case: "local", value: number } } }, PLAN_ANCHORS_MAX, signal) };
-}
-
 /** Also lists those that are as near as the last one: no zoom separates anchors that share a position. */
-async function nearest(account: Credential, [lon, lat]: LonLat, filter: Filter, signal: AbortSignal): Promise<Found> {
+async function nearest(account: Credential, [lon, lat]: LonLat, filter: Filter, signal: AbortSignal): Promise<Matches> {
   const position = { case: "geo", value: { latitudeDeg: lat, longitudeDeg: lon } } as const;
   // A confined token may start outside its area only with a radius that reaches it.
   const radius = account.who.scope ? { radiusM: 30_000_000 } : {};
@@ -263,6 +296,7 @@ async function nearest(account: Credential, [lon, lat]: LonLat, filter: Filter, 
     const { anchors, completeness } = await account.client(LocateService).locate({
       criterion: { case: "nearPoint", value: { point: { case: "horizontal", value: { position } }, k: countMax + 1, ...radius } },
       filter,
+      ...ALLOW_PARTIAL,
     }, within(signal));
     const limitM = (anchors[NEAREST - 1]?.distanceM ?? Infinity) + TIE_M;
     const hits = anchors.flatMap(({ anchor, distanceM }) => (anchor && (distanceM ?? 0) <= limitM ? [{ anchor, distanceM }] : []));
@@ -283,7 +317,7 @@ interface Listing {
 }
 
 export async function list(
-  account: Credential, request: Pick<MessageInitShape<typeof ListAnchorsRequestSchema>, "space" | "region" | "filter">,
+  account: Credential, request: Pick<MessageInitShape<typeof ListAnchorsRequestSchema>, "space" | "region" | "filter" | "read">,
   countMax: number, signal: AbortSignal,
 ): Promise<Listing> {
   const anchors: Anchor[] = [];
@@ -296,11 +330,4 @@ export async function list(
     if (pageToken === "") break;
   }
   return { anchors, isPartial: pageToken !== "" };
-}
-
-function listed(title: string, listing: Listing): Found {
-  const hits = listing.anchors.slice(0, LISTED_MAX).map((anchor) => ({ anchor }));
-  const isPartial = listing.isPartial || hits.length < listing.anchors.length;
-  const total = listing.isPartial ? undefined : listing.anchors.length;
-  return { title, hits, total, note: isPartial ? `These are the first ${hits.length} by id.` : undefined };
 }

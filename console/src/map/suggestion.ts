@@ -17,7 +17,7 @@ const LEFTOVER = /^[!(]|(^|\s)["']|[=<>]|&&|\|\||(^|[\s(])(and|or|not|in\s*\(.*)
 /** Unset if `text` is no condition, a single one that the search box reads as it is meant, or of doubtful meaning. */
 export function suggestExpression(text: string): string | undefined {
   if (/[()]/.test(masked(text))) return undefined;
-  const isPlain = !NEGATION.test(text) && !isGroup(text) && /^(tag:[^,"']*|creator:[^"']*|[^=]+=\s*([^\s="'].*)?)$/.test(text);
+  const isPlain = !NEGATION.test(text) && !isGroup(text) && /^(tag:[^,"']*|creator:[^"']*|[^=]*[^=<>!]=\s*([^\s="'].*)?)$/.test(text);
   const suggestion = joined(text, 0) ?? (isPlain ? undefined : condition(text));
   return suggestion === text ? undefined : suggestion;
 }

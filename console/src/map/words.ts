@@ -31,7 +31,14 @@ export function withinExpression(word: string): string {
   return anyOf([`properties.name:${exactly(word)}`, `alias:${exactly(word)}`]);
 }
 
-function anyOf(tests: string[]): string {
+/** True for every anchor that has the word as a tag, or within its name, its alias or one of `properties`. Empty if it would be too long. */
+export function candidatesExpression(word: string, properties: string[]): string {
+  const searches = ["name", ...properties].map((it) => `properties.${quoted(it)}:${exactly(word)}`);
+  return anyOf([...searches, `alias:${exactly(word)}`, ...spellings(word).map((it) => `tags:${exactly(it)}`)]);
+}
+
+/** Empty if it would be too long. */
+export function anyOf(tests: string[]): string {
   const expression = tests.join(" OR ");
   return new TextEncoder().encode(expression).length <= EXPRESSION_BYTES_MAX ? expression : "";
 }
