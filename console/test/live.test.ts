@@ -38,17 +38,17 @@ await test("an API key signs in", async () => {
   await page.goto(demo.console_url);
   await page.locator("#sign-in").waitFor();
   await useKeys(demo.apiKey);
-  await shows(page, "#map-status", "Live4 anchors in");
+  await shows(page, "#map-status", /^Live4 anchors in/);
 });
 
 await test("an open anchor is followed after it leaves the view or the filter", async () => {
   const id = await create({ pose: at(46.5, 7.5), alias: "cart", tags: ["moving"] });
   await search("alias:cart");
   await shows(page, "#map .step", "grid");
-  await shows(page, "#map-status", "Live1 anchor in");
+  await shows(page, "#map-status", /^Live1 anchor in/);
   await change(id, { pose: at(46.5002, 7.5) });
   await shows(page, "#results dl", "46.500200, 7.500000");
-  await shows(page, "#map-status", "LiveNo anchors in");
+  await shows(page, "#map-status", /^LiveNo anchors in/);
   await search("tag:moving");
   await shows(page, "#results .total", "1 anchor");
   await change(id, { tags: ["parked"] });
@@ -63,13 +63,13 @@ await test("the list and its total follow changes, also outside the view and beh
   const ids = [];
   for (const [index, name] of ["one", "two", "three"].entries()) ids.push(await rare(name, 30 + index / 100));
   await search("tag:rare");
-  await shows(page, "#map-status", "Live3 anchors in");
+  await shows(page, "#map-status", /^Live3 anchors in/);
   const far = await rare("far", -40);
   await shows(page, "#results .hits", "far");
   await shows(page, "#results .total", "4 anchors");
   for (const id of ids.slice(0, 2)) await remove(id);
   await shows(page, "#results .total", "2 anchors");
-  await shows(page, "#map-status", "Live1 anchor in");
+  await shows(page, "#map-status", /^Live1 anchor in/);
   assert.deepEqual((await page.locator("#results .hits li").allTextContents()).sort(), ["far", "three"]);
   await openTab("Cluster");
   await page.locator("#cluster-content").waitFor();
@@ -95,7 +95,7 @@ await test("a local space's plan follows changes", async () => {
   const inRoom = (xM: number): object => ({ local: { space: 4, xM, yM: 0 } });
   for (const [name, xM] of [["door", 0], ["window", 6]] as const) await create({ pose: inRoom(xM), properties: { name } });
   await search("space:4");
-  await shows(page, "#plan-status", "LiveLocal space 4 · 2 anchors");
+  await shows(page, "#plan-status", /^LiveLocal space 4 · 2 anchors/);
   const id = await create({ pose: inRoom(3), properties: { name: "lamp" } });
   await shows(page, "#plan .title", "lamp");
   await shows(page, "#results .total", "3 anchors");
@@ -103,7 +103,7 @@ await test("a local space's plan follows changes", async () => {
   await change(id, { pose: inRoom(100) });
   await page.locator('#plan-surface[aria-label^="Plan with 2 anchors in sight"]').waitFor();
   await remove(id);
-  await shows(page, "#plan-status", "LiveLocal space 4 · 2 anchors");
+  await shows(page, "#plan-status", /^LiveLocal space 4 · 2 anchors/);
 });
 
 await test("a match in another property comes first, and does not hide the matches in names", async () => {
@@ -129,7 +129,7 @@ await test("a miss names the filter that is on, and opening an anchor removes it
   await search("alias:room");
   await shows(page, "#results h3", "room");
   assert.equal(await page.locator("#filter button").count(), 0);
-  await shows(page, "#map-status", "Live1 anchor in");
+  await shows(page, "#map-status", /^Live1 anchor in/);
 });
 
 await test("usual spellings are understood, or get a suggestion", async () => {
@@ -162,6 +162,16 @@ await test("the header's buttons fit a finger on a phone", async () => {
   assert.deepEqual(heights, [44, 44, 44]);
 });
 
+await test("a token that is confined to a space follows its plan and its searches", async () => {
+  await useKeys(await demo.run("token", "create", "visitor", "--space", "4"));
+  await shows(page, "#plan-status", /^LiveLocal space 4 · 2 anchors/);
+  await search("door");
+  await shows(page, "#results h2", "With name=door");
+  await create({ pose: { local: { space: 4, xM: 1 } }, properties: { name: "door" } });
+  await shows(page, "#results .total", "2 anchors");
+  await shows(page, "#plan-status", /^LiveLocal space 4 · 3 anchors/);
+});
+
 await test("a token for known ids follows its anchor without an error, until its subject is blocked", async () => {
   const id = await create({ pose: at(3, 3), properties: { name: "known" } });
   await useKeys(await demo.run("token", "create", "guest", "--known-ids"));
@@ -187,7 +197,7 @@ await test("the page is not live while no read confirms a quorum, although its w
 await test("without a quorum nothing is live with either key, and no dead node leads", async () => {
   await search("alias:room");
   await shows(page, "#results h3", "room");
-  await shows(page, "#map-status", "Live1 anchor in");
+  await shows(page, "#map-status", /^Live1 anchor in/);
   for (const zone of ["a", "b"]) await demo.run("zone", "kill", zone);
   await shows(page, "#outage", /No answer from (\d+) of the account's \1 shard/);
   assert.equal(await page.getByText("Live", { exact: true }).filter({ visible: true }).count(), 0);
