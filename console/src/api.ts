@@ -39,9 +39,6 @@ export interface Session {
 
 const CALL_TIMEOUT_MS = 8000;
 
-/** For a search whose result says that a shard is missing. A request drops a field that its message does not have. */
-export const ALLOW_PARTIAL = { allowPartial: true };
-
 /** Such a token cannot search, count or watch. */
 export function isForKnownIds({ who }: Credential): boolean {
   return who.scope?.kind.case === "knownIds" || who.scope?.kind.case === "knownIdsWithMaps";

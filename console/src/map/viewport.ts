@@ -6,7 +6,7 @@ import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { Anchor, FilterSchema } from "../../gen/anchorhold/v1/anchor_pb.js";
 import { Consistency } from "../../gen/anchorhold/v1/common_pb.js";
 import { LocateService } from "../../gen/anchorhold/v1/locate_service_pb.js";
-import { ALLOW_PARTIAL, codeOf, type Credential, explain, within } from "../api.js";
+import { codeOf, type Credential, explain, within } from "../api.js";
 import { count, type Marker, regionOf } from "./counts.js";
 import type { WatchScope } from "./feed.js";
 import { inSpace, list, PLAN_ANCHORS_MAX } from "./search.js";
@@ -42,18 +42,17 @@ export async function readView(account: Credential, view: View, mayBeOld: boolea
     return { anchors, tiles: [], total: anchors.length, hasMore: isPartial };
   }
   const [{ filter }, region] = [view, regionOf(view.grid.bounds)];
-  let whyUncounted = "Counting again…";
+  let [whyUncounted, allowPartial] = ["Counting again…", false];
   try {
     const { total, markers } = await count(account, { region, filter, read, tileZoom: view.grid.zoom }, signal);
     if (total === 0 || total > NAMED_MAX) return { anchors: [], tiles: markers, total };
   } catch (error) {
     if (codeOf(error) === "resource_exhausted") throw error;
     // A search also works without one of the shards.
-    whyUncounted = explain(error);
+    [whyUncounted, allowPartial] = [explain(error), true];
   }
-  const { anchors: located, truncated, completeness } = await account.client(LocateService).locate(
-    { criterion: { case: "region", value: region }, filter, limit: 2 * NAMED_MAX, read, ...ALLOW_PARTIAL }, within(signal),
-  );
+  const request = { criterion: { case: "region", value: region }, filter, limit: 2 * NAMED_MAX, read, allowPartial } as const;
+  const { anchors: located, truncated, completeness } = await account.client(LocateService).locate(request, within(signal));
   const anchors = located.flatMap((it) => it.anchor ?? []);
   const gap = truncated ? `Only the first are shown: zoom in. ${whyUncounted}` : undefined;
   return { anchors, tiles: [], total: anchors.length, gap: completeness?.complete === false ? "A shard does not answer" : gap };
