@@ -141,9 +141,6 @@ pub struct AnchorChange {
     pub after: Option<Arc<Anchor>>,
 }
 
-/// What [`apply()`] returns, and every change of an anchor's row in order.
-pub type Journaled = (Vec<Outcome>, Changes, Vec<AnchorChange>);
-
 /// The values of an anchor's row before and after one [`AnchorChange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -181,16 +178,7 @@ pub fn apply<R: Records>(records: &R, entry: &Entry) -> Result<(Vec<Outcome>, Ch
     apply_bounded(records, entry, OPERATIONS_MAX)
 }
 
-/// As [`apply()`], with every change of an anchor's row.
-///
-/// # Errors
-/// Only if `records` cannot be read.
-pub fn apply_journaled<R: Records>(records: &R, entry: &Entry) -> Result<Journaled, R::Error> {
-    let Applied { outcomes, changes, journal, .. } = apply_encoded(records, entry)?;
-    Ok((outcomes, changes, journal))
-}
-
-/// As [`apply_journaled`], with the encoded rows.
+/// As [`apply()`], with every change of an anchor's row and its encoded values.
 ///
 /// # Errors
 /// Only if `records` cannot be read.

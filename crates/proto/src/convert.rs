@@ -41,11 +41,8 @@ pub use query::{
     Criterion, ListSpec, LocateSpec, NearAnchorSpec, NearSpec, Place, ReadLevel, ReadSpec,
     count_from_wire, duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,
 };
-pub use region::{RegionSpec, region_from_wire, space_from_wire, space_to_wire};
-pub use shard::{
-    epoch_from_wire, epoch_to_wire, key_from_wire, range_from_wire, range_to_wire, role_from_wire,
-    role_to_wire,
-};
+pub use region::{RegionSpec, region_from_wire, space_from_wire};
+pub use shard::{epoch_to_wire, key_from_wire, range_from_wire, range_to_wire, role_to_wire};
 pub use subjects::SubjectRecords;
 pub use transform::{transform_from_wire, transform_to_wire, vector_to_wire};
 pub use watch::{WatchSpec, watch_from_wire};

@@ -117,7 +117,7 @@ fn the_journal_has_every_change_of_an_entry_in_order() {
     let command = |(number, write)| Command { operation: operation(number), epoch, write };
     let commands = (0..).zip(writes).map(command).collect();
     let entry = Entry { stamp: Stamp { time: Timestamp(1) }, commands };
-    let (_, _, journal) = apply_journaled(&shard, &entry).unwrap();
+    let journal = apply_encoded(&shard, &entry).unwrap().journal;
     let of = |row: &Option<Arc<Anchor>>| row.as_ref().map(|anchor| anchor.version.revision);
     let rows: Vec<_> =
         journal.iter().map(|it| (it.revision, of(&it.before), of(&it.after))).collect();

@@ -261,12 +261,3 @@ pub fn space_from_wire(space: v1::Space) -> Result<Space, FieldError> {
         },
     }
 }
-
-/// A space as the wire carries it.
-pub fn space_to_wire(space: Space) -> v1::Space {
-    let kind = match space {
-        Space::Earth => v1::space::Kind::Earth(v1::EarthSpace {}),
-        Space::Local(number) => v1::space::Kind::Local(number),
-    };
-    v1::Space { kind: Some(kind) }
-}

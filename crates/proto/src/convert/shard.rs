@@ -37,28 +37,10 @@ pub fn range_to_wire(range: &KeyRange) -> v1::KeyRange {
     v1::KeyRange { start: bytes(range.start), end: range.end.map_or_else(Bytes::new, bytes) }
 }
 
-/// An epoch; unset is the first.
-pub fn epoch_from_wire(epoch: Option<v1::Epoch>) -> Epoch {
-    let v1::Epoch { incarnation, version, conf_version } = epoch.unwrap_or_default();
-    Epoch { incarnation, version, conf_version }
-}
-
 /// An epoch as the wire carries it.
 pub fn epoch_to_wire(epoch: Epoch) -> v1::Epoch {
     let Epoch { incarnation, version, conf_version } = epoch;
     v1::Epoch { incarnation, version, conf_version }
-}
-
-/// Checks a role; the error has no path of its own.
-///
-/// # Errors
-/// FIELD_INVALID if it is unset or unknown.
-pub fn role_from_wire(role: i32) -> Result<ReplicaRole, FieldError> {
-    match v1::ReplicaRole::try_from(role) {
-        Ok(v1::ReplicaRole::Voter) => Ok(ReplicaRole::Voter),
-        Ok(v1::ReplicaRole::Learner) => Ok(ReplicaRole::Learner),
-        Ok(v1::ReplicaRole::Unspecified) | Err(_) => Err(FieldError::invalid("", "unknown role")),
-    }
 }
 
 /// A role as the wire carries it.
