@@ -134,7 +134,7 @@ func (b backend) search(ctx context.Context, query url.Values) (any, error) {
 	point := &pb.HorizontalPoint{Position: &pb.HorizontalPoint_Geo{Geo: geo}}
 	near := &pb.NearPoint{Point: &pb.NearPoint_Horizontal{Horizontal: point}, K: 10, RadiusM: proto.Float64(100)}
 	response, err := pb.NewLocateServiceClient(b.channel).Locate(ctx, &pb.LocateRequest{
-		Criterion: &pb.LocateRequest_NearPoint{NearPoint: near}, Filter: notes, RequireComplete: true,
+		Criterion: &pb.LocateRequest_NearPoint{NearPoint: near}, Filter: notes,
 	})
 	ids := []string{}
 	for _, found := range response.GetAnchors() {

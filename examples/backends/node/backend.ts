@@ -108,7 +108,7 @@ async function create(query: URLSearchParams): Promise<string | undefined> {
 
 async function search(query: URLSearchParams): Promise<string[]> {
   const nearPoint = { horizontal: { geo: position(query) }, k: 10, radiusM: 100 };
-  const { anchors } = await call(Locate, { nearPoint, filter: NOTES, requireComplete: true });
+  const { anchors } = await call(Locate, { nearPoint, filter: NOTES });
   return anchors.flatMap((found) => found.anchor?.id ?? []);
 }
 

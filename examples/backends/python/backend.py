@@ -96,7 +96,7 @@ def create(query: dict[str, str]) -> str:
 
 def search(query: dict[str, str]) -> list[str]:
     near = {"horizontal": {"geo": position(query)}, "k": 10, "radius_m": 100}
-    request = LocateRequest(near_point=near, filter=NOTES, require_complete=True)
+    request = LocateRequest(near_point=near, filter=NOTES)
     response: LocateResponse = call(locate.Locate, request)
     return [found.anchor.id for found in response.anchors]
 
