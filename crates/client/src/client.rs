@@ -6,7 +6,7 @@ use std::time::Duration;
 use anchorhold_model::{AnchorId, Key};
 use anchorhold_proto::v1::batch_get_anchors_result::Result as Got;
 use anchorhold_proto::v1::locate_request::Criterion;
-use anchorhold_proto::{Reason, admin_v1, convert, v1};
+use anchorhold_proto::{Failure, Reason, admin_v1, convert, v1};
 use prost::Message;
 use tokio::time::Instant;
 
@@ -17,6 +17,9 @@ use crate::session::Session;
 use crate::transfer::Deadline;
 use crate::transport::{Call, Transport};
 use crate::{AnchorPages, ClientConfig, ClientError, Watch};
+
+/// The data format from which nodes take the `floor` of `Localize`.
+const FLOOR_FORMAT: u32 = 10;
 
 /// A handle on the anchors of the account that an API key belongs to. Cheap to clone.
 ///
@@ -460,7 +463,7 @@ impl Client {
     /// Finds anchors.
     ///
     /// # Errors
-    /// As [`Client`] says; INCOMPLETE if a shard did not answer and the request demands all.
+    /// As [`Client`] says; INCOMPLETE if a shard did not answer, unless the request sets `allow_partial`.
     pub async fn locate(
         &self,
         request: impl Into<v1::LocateRequest>,
@@ -477,11 +480,18 @@ impl Client {
     /// response's `misses` say why.
     ///
     /// # Errors
-    /// As [`Client`] says; OVERLOADED if no replica had room until the deadline.
+    /// As [`Client`] says; OVERLOADED if no replica had room until the deadline; NOT_FINALIZED for a `floor`
+    /// until the cluster is finalized.
     pub async fn localize(
         &self,
         mut request: v1::LocalizeRequest,
     ) -> Result<v1::LocalizeResponse, ClientError> {
+        // Release 0.8.0 would ignore it, and trust the anchors of other floors.
+        if !request.floor.is_empty() && !self.has_format(FLOOR_FORMAT).await? {
+            let message = "`floor` cannot be used until the upgrade is finalized: upgrade all nodes, \
+                           then run `anchorhold cluster finalize`";
+            return Err(ClientError::refused(Failure::new(Reason::NotFinalized, message)));
+        }
         self.demand(&mut request.read)?;
         let key = match &request.prior {
             None | Some(v1::localize_request::Prior::Radio(_)) => None,
@@ -495,6 +505,17 @@ impl Client {
         };
         // Any replica: confirming a read with the leader costs far less than the matching does.
         self.read(method::LOCALIZE, key.map_or(Target::Near, Target::Replica), &request).await
+    }
+
+    /// Leaves out the floor until the cluster is finalized: a resolver also checks it itself.
+    pub(crate) async fn localize_for_resolver(
+        &self,
+        mut request: v1::LocalizeRequest,
+    ) -> Result<v1::LocalizeResponse, ClientError> {
+        if !request.floor.is_empty() && !self.has_format(FLOOR_FORMAT).await? {
+            request.floor.clear();
+        }
+        self.localize(request).await
     }
 
     /// Triangulates a landmark map from tracked frames, and stores nothing: [`Client::host`] does.

@@ -279,7 +279,7 @@ impl Device {
             let keypoints = unblocked(move || frame::without_image(frame)).await?;
             request.observation =
                 Some(keypoints.map_err(|error| refused(error.within("observation")))?);
-            return client.localize(request).await;
+            return client.localize_for_resolver(request).await;
         }
         let EngineStatus { may_reach_node, clears, .. } = held.lock().status.clone();
         let fallback = match (may_reach_node, purpose) {
@@ -300,7 +300,7 @@ impl Device {
         asks_node.notify_one();
         request.observation = request.observation.map(compressed);
         let linked_filter = request.linked_filter.clone();
-        let response = client.localize(request).await?;
+        let response = client.localize_for_resolver(request).await?;
         let found =
             response.anchors.iter().filter(|it| it.trusted).filter_map(|it| it.anchor.as_ref());
         let ids = Vec::from_iter(found.map(|it| it.id.clone()).filter(|id| !self.has_map(id)));

@@ -60,6 +60,15 @@ impl Axes {
         turned(frame, *UnitQuaternion::from_scaled_axis(backward * turn_deg.to_radians()))
     }
 
+    /// The unit vector against gravity in the tracking frame, if a frame tells it.
+    pub(crate) fn up(self, frame: &v1::Observation) -> Option<Vector3<f64>> {
+        let Some(v1::Vector3 { x, y, z }) = frame.gravity else {
+            return (self == Self::OpenGl).then(Vector3::y);
+        };
+        let down = rotation(frame.tracking_from_camera?.orientation) * Vector3::new(x, y, z);
+        (-down).try_normalize(0.0)
+    }
+
     /// [`Self::convert`], and shrunk if a node would refuse its size.
     pub(crate) fn prepare(self, frame: v1::Observation) -> v1::Observation {
         let is_large = IMAGE_PIXELS_MAX < frame.pixels.len();

@@ -1,5 +1,8 @@
 //! Hosts an anchor from tracked frames, and extends its map by a later visit.
 
+use anchorhold_proto::FieldError;
+use anchorhold_proto::floor::{FLOOR_TAG_PREFIX, floor_name, floors_of};
+
 use crate::frame::{compressed, isometry, transform};
 use crate::{Axes, Client, ClientError, v1};
 
@@ -17,20 +20,24 @@ impl Client {
     /// Builds a map from tracked frames, and creates `anchor` with it at `tracking_from_anchor`. If
     /// the anchor's pose has no orientation, it gets the one that is upright by the frames' gravity.
     ///
+    /// `floor` is `Some("3")` in a building with several floors, and `None` outdoors or on a single level.
+    /// It is stored as the tag `floor:3`, and resolvers then draw the anchor only on that floor.
+    ///
     /// This is one call of [`Client::host_anchor`], with pixels sent as JPEG.
     ///
     /// # Errors
-    /// As [`Client::host_anchor`].
+    /// As [`Client::host_anchor`]; FIELD_INVALID if the floor is blank, or is `None` although a tag names one.
     pub async fn host(
         &self,
         frames: Vec<v1::Observation>,
         axes: Axes,
         tracking_from_anchor: v1::RigidTransform,
         anchor: v1::Anchor,
+        floor: Option<&str>,
     ) -> Result<Hosted, ClientError> {
+        let anchor = Some(on_floor(anchor, floor)?);
         let v1::BuildMapRequest { frames, tracking_from_anchor, .. } =
             with_jpeg(build_request(frames, axes, tracking_from_anchor));
-        let anchor = Some(anchor);
         let request =
             v1::HostAnchorRequest { anchor, frames, tracking_from_anchor, ..Default::default() };
         let v1::HostAnchorResponse { anchor, summary, .. } = self.host_anchor(request).await?;
@@ -81,6 +88,26 @@ impl Client {
         let anchor = self.set_feature_map(set).await?.anchor.unwrap_or_default();
         Ok(Hosted { anchor, summary })
     }
+}
+
+/// The anchor with the tag of its floor.
+pub(crate) fn on_floor(
+    mut anchor: v1::Anchor,
+    floor: Option<&str>,
+) -> Result<v1::Anchor, ClientError> {
+    let refused = |error: FieldError| ClientError::refused(error.into());
+    let tagged = floors_of(&anchor.tags);
+    match floor.map(floor_name).transpose().map_err(refused)? {
+        Some(name) if !tagged.contains(&name) => {
+            anchor.tags.push(format!("{FLOOR_TAG_PREFIX}{name}"));
+        }
+        None if !tagged.is_empty() => {
+            let problem = format_args!("is None, but a tag names one: write Some({:?})", tagged[0]);
+            return Err(refused(FieldError::invalid("floor", problem)));
+        }
+        Some(_) | None => {}
+    }
+    Ok(anchor)
 }
 
 pub(crate) fn build_request(

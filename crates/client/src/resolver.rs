@@ -4,6 +4,7 @@
 
 mod schedule;
 mod track;
+mod floor;
 mod found;
 mod search;
 mod exchange;
@@ -17,11 +18,13 @@ use std::time::Duration;
 
 use anchorhold_model::link::SOURCES_RADIUS_M;
 use anchorhold_proto::convert::ALIAS_PREFIX;
+use anchorhold_proto::floor::floor_name;
 use anchorhold_proto::limits::{LOCALIZE_IDS_MAX, LOCALIZE_SKIP_IDS_MAX};
 use tokio::time::Instant;
 use tonic::Code;
 
 use self::exchange::{Calls, Exchange, Finished, InFlight};
+use self::floor::Floor;
 use self::found::{Found, local_pose, trusted};
 use self::local::{Local, Purpose};
 use self::schedule::{Needs, Outcome, Plan, Schedule};
@@ -69,7 +72,7 @@ struct Session {
     seen: BTreeMap<String, String>,
     /// The same for the results of refreshes that left anchors out. The next refresh skips them.
     round: BTreeMap<String, String>,
-    /// The ids and aliases that name no anchor with a map. Only refreshes ask for them.
+    /// The ids and aliases that name no anchor with a map on this floor. Only refreshes ask for them.
     absent: BTreeSet<String>,
     /// Whether the last search by position or radio ids had no candidate left.
     is_exhausted: bool,
@@ -83,10 +86,11 @@ struct Session {
 
 impl Resolver {
     /// `request` says where to look, with its `prior` and `filter`; `include_linked` fills
-    /// [`Resolver::linked`] with those that pass `linked_filter`. Its observation, time and evidence are
-    /// ignored.
+    /// [`Resolver::linked`] with those that pass `linked_filter`. Its `floor` is as a first
+    /// [`Resolver::set_floor`]. Its observation, time and evidence are ignored.
     pub fn new(client: &Client, request: v1::LocalizeRequest, axes: Axes) -> Self {
         let is_by_ids = matches!(request.prior, Some(Prior::Anchors(_)));
+        let found = Found::new(Floor::new(&request.floor, request.filter.as_ref()));
         Self {
             client: client.clone(),
             request: v1::LocalizeRequest { observation: None, ..request },
@@ -94,7 +98,7 @@ impl Resolver {
             places_by_space: false,
             started: Instant::now(),
             schedule: Schedule::new(SEARCH_INTERVAL_S, REST_INTERVAL_S, is_by_ids),
-            session: Session::default(),
+            session: Session { found, ..Session::default() },
             local: None,
             news: 0,
             clears: 0,
@@ -117,9 +121,46 @@ impl Resolver {
         Self { places_by_space: true, ..self }
     }
 
-    /// Forgets all results, whose poses do not hold in a new tracking frame.
+    /// Forgets all results, whose poses do not hold in a new tracking frame, and the floor.
     pub fn reset(&mut self) {
-        (self.schedule, self.session) = (self.schedule.restarted(), Session::default());
+        let found = Found::new(Floor::new("", self.request.filter.as_ref()));
+        self.session = Session { found, ..Session::default() };
+        self.schedule = self.schedule.restarted();
+    }
+
+    /// The floor that the user has named, in lower case. It is forgotten once the camera has risen or fallen by
+    /// 2 m, which takes frames with gravity.
+    pub fn floor(&self) -> Option<&str> {
+        self.session.found.floor.name.as_deref()
+    }
+
+    /// Names the floor that the user is on, such as "3", or forgets it. Anchors with a floor are drawn only on
+    /// theirs. Those that were recognized before the first name are drawn at once.
+    ///
+    /// # Errors
+    /// If the name is blank or has over 58 bytes.
+    pub fn set_floor(&mut self, floor: Option<&str>) -> Result<(), ClientError> {
+        let name = floor.map(floor_name).transpose();
+        let name = name.map_err(|error| ClientError::refused(error.into()))?;
+        let (was_named, is_new) = (self.floor().is_some(), self.floor() != name.as_deref());
+        self.session.found.set_floor(name);
+        if is_new {
+            self.search_anew(was_named);
+        }
+        Ok(())
+    }
+
+    /// Looks again for all that is not found. What earlier frames have given is void if it `has_left` a floor.
+    fn search_anew(&mut self, has_left: bool) {
+        let Session { found, seen, round, absent, is_exhausted, is_asked, .. } = &mut self.session;
+        seen.retain(|id, _| found.tracks.contains_key(id));
+        round.clear();
+        absent.clear();
+        (*is_exhausted, *is_asked) = (false, true);
+        self.schedule.ask();
+        if has_left {
+            (self.session.in_flight, self.session.search) = (None, SearchState::default());
+        }
     }
 
     /// Has the next frame sent at once, and checked for all anchors. Call it when tracking returns: it also
@@ -136,16 +177,20 @@ impl Resolver {
 
     /// What the user should do next.
     pub fn hint(&self) -> ResolverHint {
+        if self.session.found.needs_floor() {
+            return ResolverHint::ChooseFloor;
+        }
         let is_by_ids = matches!(self.request.prior, Some(Prior::Anchors(_)));
         let is_done = if is_by_ids { self.is_resting() } else { self.best().is_some() };
         if is_done { ResolverHint::Done } else { self.session.search.hint }
     }
 
     /// Whether it has found all its ids that exist or, by position or radio ids, has an anchor and the
-    /// last frame added none.
+    /// last frame added none. It is not resting while it needs a floor.
     pub fn is_resting(&self) -> bool {
         let Session { found, seen, absent, .. } = &self.session;
         match self.ids_but(seen, absent) {
+            _ if found.needs_floor() => false,
             Some(ids) => ids.is_empty() && 0 < seen.len() + absent.len(),
             None => !found.tracks.is_empty() && !self.schedule.has_added(),
         }
@@ -177,6 +222,12 @@ impl Resolver {
             return Err(ClientError::local(Code::InvalidArgument, problem));
         };
         self.take_news();
+        let (position, is_waiting) = (pose.translation.vector, self.session.in_flight.is_some());
+        if let Some(up) = self.axes.up(&frame)
+            && self.session.found.move_to(position, up, is_waiting)
+        {
+            self.search_anew(true);
+        }
         if self.session.in_flight.as_ref().is_some_and(InFlight::is_finished) {
             self.wait().await?;
         }
@@ -237,7 +288,7 @@ impl Resolver {
     /// For each resolved anchor, the result with the most inliers among the last ones that agree. Draw
     /// the anchor at its `tracking_from_anchor`.
     pub fn anchors(&self) -> impl Iterator<Item = &v1::LocalizedAnchor> {
-        self.session.found.tracks.values().map(Track::drawn)
+        self.session.found.shown().map(|(_, track)| track.drawn())
     }
 
     /// The one of [`Resolver::anchors`] with the most inliers.
@@ -313,6 +364,12 @@ impl Resolver {
         Some(wanted.ids.iter().filter(is_open).cloned().collect())
     }
 
+    /// The app's request, with the present floor.
+    fn query(&self) -> v1::LocalizeRequest {
+        let floor = self.floor().unwrap_or_default().to_owned();
+        v1::LocalizeRequest { floor, ..self.request.clone() }
+    }
+
     fn request_for(&self, plan: &Plan) -> v1::LocalizeRequest {
         let (Session { found, round, absent, .. }, none) = (&self.session, BTreeSet::new());
         let skipped = if plan.is_refresh { round.clone() } else { self.settled() };
@@ -329,7 +386,7 @@ impl Resolver {
         } else {
             Vec::new()
         };
-        let mut request = self.request.clone();
+        let mut request = self.query();
         if ids.is_empty() {
             let room = LOCALIZE_SKIP_IDS_MAX.saturating_sub(request.skip_ids.len());
             request.skip_ids.extend(skipped.into_keys().take(room));
@@ -412,7 +469,8 @@ fn linked_to(via: &v1::Anchor, request: &v1::LocalizeRequest) -> v1::ListAnchors
 }
 
 fn is_absent(miss: &v1::LocalizeMiss) -> bool {
-    matches!(miss.reason(), MissReason::AnchorNotFound | MissReason::NoLandmarkMap)
+    use MissReason::{AnchorNotFound, NoLandmarkMap, OtherFloor};
+    matches!(miss.reason(), AnchorNotFound | NoLandmarkMap | OtherFloor)
 }
 
 fn needs_larger_frame(response: &v1::LocalizeResponse) -> bool {

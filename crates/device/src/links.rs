@@ -13,21 +13,23 @@ use nalgebra::{Isometry3, Quaternion, UnitQuaternion};
 /// A trusted result, and its `tracking_from_anchor`.
 pub type Resolved = (Anchor, Isometry3<f64>);
 
-/// The trusted results of a tracked frame.
+/// The trusted results of a tracked frame, and then those that only need their floor.
 pub fn resolved(response: &v1::LocalizeResponse) -> Vec<Resolved> {
     let trusted = response.anchors.iter().filter(|found| found.trusted);
-    let resolved = trusted.filter_map(|found| {
+    let waiting = response.anchors.iter().filter(|found| found.needs_floor);
+    let resolved = trusted.chain(waiting).filter_map(|found| {
         let pose = transform_from_wire(found.tracking_from_anchor?);
         Some((anchor_from_wire(found.anchor.clone()?).ok()?, pose))
     });
     resolved.collect()
 }
 
-/// Places each anchor by the first result that it is linked with.
+/// Places each anchor by the first result that it is linked with, in `linked` or `linked_needing_floor`.
 pub fn place(
     resolved: &[Resolved],
     mut open: BTreeMap<AnchorId, Arc<Anchor>>,
-) -> Vec<v1::LinkedAnchor> {
+    response: &mut v1::LocalizeResponse,
+) {
     let mut linked = Vec::new();
     for (via, tracking_from_via) in resolved {
         open.retain(|id, anchor| {
@@ -43,7 +45,10 @@ pub fn place(
             via_from_anchor.is_none()
         });
     }
-    linked
+    let waiting = response.anchors.iter().filter(|found| found.needs_floor);
+    let waiting = Vec::from_iter(waiting.filter_map(|found| Some(&found.anchor.as_ref()?.id)));
+    (response.linked_needing_floor, response.linked) =
+        linked.into_iter().partition(|it| waiting.contains(&&it.via_anchor_id));
 }
 
 /// `target_from_anchor`.

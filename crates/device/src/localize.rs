@@ -117,6 +117,7 @@ impl Cache {
                 "the device has no other map for this query: download while there is a network";
             response.misses.push(general_miss(MissReason::NoCandidates, why.to_owned()));
         }
+        search::check_floors(&spec.filter, &mut response);
         self.add_linked(spec.include_linked.then_some(&spec.linked_filter), &mut response);
         Ok(Some(response))
     }
@@ -128,6 +129,9 @@ impl Cache {
         filter: &FilterSpec,
         asks_node: bool,
     ) -> v1::LocalizeMiss {
+        if let Some(miss) = self.anchor_named(name).and_then(|it| search::floor_miss(filter, it)) {
+            return v1::LocalizeMiss { anchor_id: name.to_owned(), ..miss };
+        }
         let lack = self.map_state(name).lack().filter(|_| !self.fails_filter(name, filter));
         let may_exist = asks_node || lack.is_some();
         let reason = if may_exist { MissReason::NotTried } else { MissReason::AnchorNotFound };
@@ -165,7 +169,7 @@ impl Cache {
         let linked = BTreeMap::from_iter(linked.map(|anchor| (anchor.id, Arc::clone(anchor))));
         let used = linked.keys().copied().chain(resolved.iter().map(|(anchor, _)| anchor.id));
         used.for_each(|id| self.note_use(id));
-        response.linked = links::place(&resolved, linked);
+        links::place(&resolved, linked, response);
     }
 }
 

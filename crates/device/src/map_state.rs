@@ -146,8 +146,13 @@ impl Cache {
 
     /// Whether the name's anchor is known to fail the filter, so that a search does not need its map.
     pub(crate) fn fails_filter(&self, name: &str, filter: &FilterSpec) -> bool {
+        self.anchor_named(name).is_some_and(|anchor| !filter.passes(anchor))
+    }
+
+    /// The anchor that is held under an id or an alias, or that a download has filtered out.
+    pub(crate) fn anchor_named(&self, name: &str) -> Option<&Anchor> {
         let held = self.entry_named(name).map(|entry| &entry.anchor);
-        held.or_else(|| self.filtered.get(name)).is_some_and(|anchor| !filter.passes(anchor))
+        held.or_else(|| self.filtered.get(name)).map(|anchor| &**anchor)
     }
 
     /// Names the first map that a frame has lacked and still lacks, or else one that is too old.

@@ -8,7 +8,8 @@ use anchorhold_localization::{
 };
 use anchorhold_mapping::BLANK;
 use anchorhold_model::{Anchor, AnchorId};
-use anchorhold_proto::convert::{transform_from_wire, transform_to_wire};
+use anchorhold_proto::convert::{FilterSpec, transform_from_wire, transform_to_wire};
+use anchorhold_proto::floor::fits_floor;
 use anchorhold_proto::limits::LANDMARK_MAP_FORMAT;
 use anchorhold_proto::v1;
 use nalgebra::Isometry3;
@@ -18,6 +19,8 @@ use crate::evidence::{self, Evidence};
 
 /// Equal requests get equal answers, on every replica and device.
 const SEED: u64 = 0;
+const NEEDS_FLOOR: &str = "the anchor has a floor, and like floors look the same: ask the user for \
+                           the floor, and name it in `floor` or by a filter's tag such as `floor:3`";
 
 /// An anchor, its map, and the votes that the map has from a preselection.
 pub type Ranked<'a> = (&'a Anchor, Candidate<'a>, Votes);
@@ -226,6 +229,29 @@ pub fn finish(
     let pose = transform_from_wire(found.anchor_from_camera.unwrap_or_default());
     found.tracking_from_anchor =
         tracking_from_camera.map(|it| transform_to_wire(&(it * pose.inverse())));
+}
+
+/// Takes the trust from each pose whose anchor has a floor that the request does not name.
+///
+/// It follows [`Evidence::finish`], and precedes the placing of links. Until then such a pose counts as found,
+/// so that no more work is spent on it.
+pub fn check_floors(filter: &FilterSpec, response: &mut v1::LocalizeResponse) {
+    let named = filter.named_floors();
+    for found in response.anchors.iter_mut().filter(|found| found.trusted) {
+        if found.anchor.as_ref().is_some_and(|anchor| !fits_floor(&anchor.tags, &named)) {
+            (found.trusted, found.needs_floor) = (false, true);
+            NEEDS_FLOOR.clone_into(&mut found.warning);
+            response.hint = v1::ResolveHint::ChooseFloor.into();
+        }
+    }
+}
+
+/// The miss of a named anchor that fails a filter only by its floor. `None` for any other anchor.
+pub fn floor_miss(filter: &FilterSpec, anchor: &Anchor) -> Option<v1::LocalizeMiss> {
+    let floor = filter.floor.as_ref()?;
+    (filter.passes_on_any_floor(anchor) && !filter.passes(anchor)).then(|| {
+        miss(anchor.id, v1::MissReason::OtherFloor, format!("the anchor is not on floor {floor:?}"))
+    })
 }
 
 /// A miss for which no pose was tried.

@@ -24,6 +24,7 @@ pub mod etag;
 #[cfg(feature = "status")]
 pub mod failure;
 pub mod field;
+pub mod floor;
 #[cfg(feature = "json")]
 mod json;
 pub mod limits;

@@ -82,7 +82,7 @@ pub struct NodeConfig {
     pub audit_log: Option<PathBuf>,
     /// The node appends a JSON line to this file for each `Localize` that it admits, with `time`, `account`,
     /// `subject`, the ids in `found` and `untrusted`, and the five nearest `misses`. Its `result` is `FOUND`,
-    /// `UNTRUSTED`, or the reason of the nearest miss or of the error. Rotate it by renaming. It reveals
+    /// `UNTRUSTED`, `NEEDS_FLOOR`, or the reason of the nearest miss or of the error. Rotate it by renaming. It reveals
     /// where users were. If it is unset, there is no such log.
     pub resolve_log: Option<PathBuf>,
     /// The path of `aliked-t16.pth`, the weights of the ALIKED features, which help to find anchors

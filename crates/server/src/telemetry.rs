@@ -416,7 +416,7 @@ fn describe_resolves() {
     counter!(name::LOCALIZATIONS_TOTAL, "Calls of Localize answered, by whether a pose was found");
     counter!(
         name::LOCALIZATION_MISSES_TOTAL,
-        "Answers of Localize without a trusted pose, by the nearest miss's reason or UNTRUSTED"
+        "Answers of Localize without a trusted pose, by the nearest miss's reason, UNTRUSTED or NEEDS_FLOOR"
     );
     counter!(name::RESOLVE_LOG_LINES_TOTAL, "Lines of the resolve log that were written or lost");
 }

@@ -18,7 +18,7 @@ use crate::commands::Shell;
 use crate::hosting::{CAPTURES_VARIABLE, capture, connect_with};
 
 /// Tracking is off by `drift_m`.
-fn frame(angle_deg: f64, drift_m: f64) -> v1::Observation {
+pub(crate) fn frame(angle_deg: f64, drift_m: f64) -> v1::Observation {
     let (camera, pose) = (camera(320, 240), orbit(angle_deg, 1.0));
     let (model, params) = (camera.model().to_string(), camera.params().to_vec());
     v1::Observation {
@@ -37,7 +37,7 @@ fn frame(angle_deg: f64, drift_m: f64) -> v1::Observation {
     }
 }
 
-fn arc() -> Vec<v1::Observation> {
+pub(crate) fn arc() -> Vec<v1::Observation> {
     [-12.0, 0.0, 12.0].map(|it| frame(it, 0.0)).to_vec()
 }
 
@@ -70,7 +70,7 @@ async fn a_device_gives_the_nodes_map_and_poses_and_drops_what_is_deleted() {
     let client = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
     let (device, origin) =
         (open(&client, DeviceMode::Local, folder.path()).await, v1::RigidTransform::default());
-    let id = device.host(arc(), Axes::OpenCv, origin, place()).await.unwrap().anchor.id;
+    let id = device.host(arc(), Axes::OpenCv, origin, place(), None).await.unwrap().anchor.id;
     assert!(device.has_map(&id));
     device.drop_map(None).await.unwrap();
     let built = client
@@ -120,7 +120,8 @@ async fn a_device_gives_the_nodes_map_and_poses_and_drops_what_is_deleted() {
 async fn a_node_finds_an_anchor_and_the_device_follows_it_if_the_token_may_have_its_map() {
     let (cluster, folder) = (shared().await, tempfile::tempdir().unwrap());
     let owner = connect_with(&cluster, cluster.account(0).await.unwrap().key).await;
-    let id = owner.host(arc(), Axes::OpenCv, Default::default(), place()).await.unwrap().anchor.id;
+    let id =
+        owner.host(arc(), Axes::OpenCv, Default::default(), place(), None).await.unwrap().anchor.id;
     let (with_maps, without) =
         (v1::token_scope::Kind::KnownIdsWithMaps(true), v1::token_scope::Kind::KnownIds(true));
     let cases = [
@@ -163,17 +164,17 @@ async fn a_kept_map_is_hosted_once_and_a_block_empties_the_store_and_the_resolve
     let client = connect_with(&cluster, owner.create_token(token).await.unwrap().token).await;
     let device = open(&client, DeviceMode::Local, folder.path()).await;
     let mut built = device.build_map(arc(), Axes::OpenCv, Default::default()).await.unwrap();
-    let id = device.host_map(&built, place()).await.unwrap().anchor.id;
+    let id = device.host_map(&built, place(), None).await.unwrap().anchor.id;
     let kept = BuiltMap::from_bytes(&built.to_bytes()).unwrap();
-    assert_eq!(device.host_map(&kept, place()).await.unwrap().anchor.id, id);
+    assert_eq!(device.host_map(&kept, place(), None).await.unwrap().anchor.id, id);
     built.anchor = Some(place());
     let moved = v1::Anchor { pose: Some(v1::Pose::on_earth(1.0, 2.0, 0.0)), ..place() };
-    assert_eq!(device.host_map(&built, moved).await.unwrap().anchor.id, id);
+    assert_eq!(device.host_map(&built, moved, None).await.unwrap().anchor.id, id);
     let private = v1::Anchor { audience: vec!["creator".to_owned()], ..place() };
-    let reused = device.host_map(&built, private).await.unwrap_err();
+    let reused = device.host_map(&built, private, None).await.unwrap_err();
     assert_eq!(reused.reason(), Some(Reason::RequestIdReused));
     let invalid = v1::Anchor { creator: "x".repeat(10_000), ..place() };
-    assert!(device.host_map(&built, invalid).await.is_err(), "the given fields are sent");
+    assert!(device.host_map(&built, invalid, None).await.is_err(), "the given fields are sent");
     let mut resolver = Resolver::new(&client, query(&id), Axes::OpenCv).with_device(&device);
     assert_eq!(see(&mut resolver, 0, 0.0).await, (Some(0.0), false));
 

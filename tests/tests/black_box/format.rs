@@ -1,13 +1,13 @@
 //! How the Rust SDK learns the data format of a cluster.
 
 use anchorhold_client::{Client, ClientConfig};
-use anchorhold_tests::cluster::TestCluster;
+use anchorhold_tests::cluster::{TestAccount, TestCluster};
 use anchorhold_tests::wait::{LIVENESS_MAX, until};
 
 use crate::commands::Shell;
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_sdk_learns_of_format_10_when_the_cluster_is_finalized_and_remembers_it() {
+/// A cluster as after an upgrade from 0.8.0.
+pub(crate) async fn unfinalized() -> (TestCluster, TestAccount) {
     let mut cluster = TestCluster::start("").await.unwrap();
     let account = cluster.account(1).await.unwrap();
     for node in 0..3 {
@@ -18,6 +18,12 @@ async fn the_sdk_learns_of_format_10_when_the_cluster_is_finalized_and_remembers
     (0..3).for_each(|node| cluster.restart(node).unwrap());
     cluster.wait_ready(&[0, 1, 2]).await.unwrap();
     cluster.wait_healthy().await;
+    (cluster, account)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_learns_of_format_10_when_the_cluster_is_finalized_and_remembers_it() {
+    let (mut cluster, account) = unfinalized().await;
     let (endpoints, api_key) = (cluster.endpoints(), account.key.clone());
     let config = ClientConfig { endpoints, api_key, deadline: LIVENESS_MAX, ..Default::default() };
     let client = Client::connect(config).await.unwrap();

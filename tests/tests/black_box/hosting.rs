@@ -72,7 +72,7 @@ async fn an_anchor_hosted_from_one_arkit_capture_is_resolved_from_another() {
             v1::Anchor { pose: Some(v1::Pose::in_space(1, [0.0; 3])), ..Default::default() };
         let frames = host.iter().map(|both| both[kind].clone()).collect();
         let hosted = client
-            .host(frames, Axes::OpenGl, transform_to_wire(&board.into()), anchor)
+            .host(frames, Axes::OpenGl, transform_to_wire(&board.into()), anchor, None)
             .await
             .unwrap();
         assert_eq!(hosted.anchor.expire_time, None);

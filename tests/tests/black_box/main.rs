@@ -23,6 +23,7 @@ mod expiry;
 mod faults;
 mod feature_maps;
 mod files;
+mod floors;
 mod format;
 mod full_disk;
 mod fuzz;

@@ -2,6 +2,7 @@
 
 pub(crate) mod aliked;
 mod extended;
+mod floors;
 mod lounge;
 mod plays;
 
@@ -71,7 +72,7 @@ impl Scene {
             v1::Anchor { pose: Some(v1::Pose::in_space(1, [0.0; 3])), ..Default::default() };
         let at = transform_to_wire(&truth(anchor));
         if is_jpeg {
-            return client.host(frames, Axes::OpenCv, at, record).await.unwrap().anchor.id;
+            return client.host(frames, Axes::OpenCv, at, record, None).await.unwrap().anchor.id;
         }
         let (anchor, tracking_from_anchor) = (Some(record), Some(at));
         let request =

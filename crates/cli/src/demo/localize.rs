@@ -47,7 +47,8 @@ pub(super) async fn run(client: &Client, data_dir: &Path) -> anyhow::Result<Outc
         properties: BTreeMap::from([("name".to_owned(), "rendered scene".to_owned())]),
         ..v1::Anchor::default()
     };
-    let hosted = client.host(host.frames, Axes::OpenCv, host.tracking_from_anchor, anchor).await?;
+    let hosted =
+        client.host(host.frames, Axes::OpenCv, host.tracking_from_anchor, anchor, None).await?;
     let prior = v1::localize_request::Prior::Position(v1::PositionPrior::on_earth(0.0, 0.0, 20.0));
     let request = v1::LocalizeRequest { prior: Some(prior), ..Default::default() };
     let mut resolver = Resolver::new(client, request, Axes::OpenCv);

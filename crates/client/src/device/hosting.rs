@@ -8,7 +8,7 @@ use prost::Message as _;
 
 use super::{Device, DeviceMode, Inner, now, refused, unblocked};
 use crate::frame::shrink_frame;
-use crate::hosting::build_request;
+use crate::hosting::{build_request, on_floor};
 use crate::resolver::local::Local as _;
 use crate::{Axes, ClientError, Hosted, v1};
 
@@ -60,11 +60,12 @@ impl Device {
         axes: Axes,
         tracking_from_anchor: v1::RigidTransform,
         anchor: v1::Anchor,
+        floor: Option<&str>,
     ) -> Result<Hosted, ClientError> {
-        let clears = self.clears();
+        let (anchor, clears) = (on_floor(anchor, floor)?, self.clears());
         if self.0.config.mode == DeviceMode::Follow {
-            let hosted = self.0.client.host(frames, axes, tracking_from_anchor, anchor).await?;
-            return Ok(self.fetch(hosted, clears).await);
+            let hosted = self.0.client.host(frames, axes, tracking_from_anchor, anchor, floor);
+            return Ok(self.fetch(hosted.await?, clears).await);
         }
         self.send(self.build_map(frames, axes, tracking_from_anchor).await?, anchor, clears).await
     }
@@ -88,8 +89,8 @@ impl Device {
         })
     }
 
-    /// Creates `anchor` with a built map. Repeat it with the same arguments until it succeeds: that creates
-    /// one anchor.
+    /// Creates `anchor` with a built map, on a floor as for [`Self::host`]. Repeat it with the same arguments
+    /// until it succeeds: that creates one anchor.
     ///
     /// # Errors
     /// As [`Self::host`].
@@ -97,8 +98,9 @@ impl Device {
         &self,
         built: &BuiltMap,
         anchor: v1::Anchor,
+        floor: Option<&str>,
     ) -> Result<Hosted, ClientError> {
-        self.send(built.clone(), anchor, self.clears()).await
+        self.send(built.clone(), on_floor(anchor, floor)?, self.clears()).await
     }
 
     async fn send(

@@ -96,7 +96,7 @@ impl Exchange {
             return local.localize(request, self.purpose, asks_node).await;
         }
         request.observation = request.observation.map(compressed);
-        self.client.localize(request).await
+        self.client.localize_for_resolver(request).await
     }
 }
 

@@ -136,7 +136,7 @@ impl Resolver {
             observation: Some(shrink_frame(self.axes.prepare(frame), SMALL_SIDE_PX)),
             time_s: Some(time.as_secs_f64()),
             evidence: self.session.search.take_evidence(),
-            ..self.request.clone()
+            ..self.query()
         };
         if !searches {
             request.prior = Some(Prior::Anchors(v1::AnchorIds { ids }));

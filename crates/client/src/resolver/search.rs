@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::found::is_sure;
 use crate::v1;
 
 /// With this many inliers, a miss is near.
@@ -21,8 +22,11 @@ pub enum ResolverHint {
     MoveCloser,
     /// What is recognized is flat, small or ambiguous: step aside, and show more of the room.
     MoveSideways,
-    /// The resolver has all its ids that exist or, by position or radio ids, an anchor.
+    /// The resolver has all its ids that exist on its floor or, by position or radio ids, an anchor.
     Done,
+    /// An anchor with a floor is recognized, but like floors look the same: ask the user, and call
+    /// [`Resolver::set_floor`](crate::Resolver::set_floor).
+    ChooseFloor,
 }
 
 /// It starts anew at a reset, a refresh by the app, and a jump of the tracking.
@@ -49,14 +53,14 @@ impl SearchState {
             v1::ResolveHint::LookAround => (ResolverHint::LookAround, response.progress),
             v1::ResolveHint::MoveCloser => (ResolverHint::MoveCloser, response.progress),
             v1::ResolveHint::MoveSideways => (ResolverHint::MoveSideways, response.progress),
-            v1::ResolveHint::Unspecified => estimate(response),
+            v1::ResolveHint::Unspecified | v1::ResolveHint::ChooseFloor => estimate(response),
         };
     }
 }
 
 /// For frames that cannot add evidence.
 fn estimate(response: &v1::LocalizeResponse) -> (ResolverHint, f64) {
-    let untrusted = response.anchors.iter().filter(|it| !it.trusted).map(|it| it.inliers).max();
+    let untrusted = response.anchors.iter().filter(|it| !is_sure(it)).map(|it| it.inliers).max();
     let missed = response.misses.iter().map(|it| it.inliers).max().unwrap_or(0);
     let (hint, inliers) = match untrusted {
         Some(inliers) => (ResolverHint::MoveSideways, inliers),

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use nalgebra::{Isometry3, Vector3};
 
+use super::floor::Floor;
+use super::found::Found;
 use super::schedule::{Needs, Outcome, Schedule};
 use super::search::SearchState;
 use super::track::Track;
@@ -172,6 +174,56 @@ fn blank_frame(step: &Step<'_>) -> v1::Observation {
         jpeg: vec![0; jpeg_bytes as usize].into(),
         ..Default::default()
     }
+}
+
+#[test]
+fn floors_follow_their_trace() {
+    let mut found = Found::default();
+    check("floor", |step| {
+        let text = |name| (0 < step.count(name)).then(|| step.count(name).to_string());
+        let tags = |names: &[&'static str]| {
+            Vec::from_iter(names.iter().filter_map(|it| Some(format!("floor:{}", text(it)?))))
+        };
+        let id = text("id").unwrap_or_default();
+        let anchor = v1::Anchor { id, tags: tags(&["floor", "also"]), ..Default::default() };
+        if step.has("new") {
+            let filter = v1::Filter { tags_all: tags(&["filter"]), ..Default::default() };
+            found = Found::new(Floor::new(&text("floor").unwrap_or_default(), Some(&filter)));
+        } else if step.has("set") {
+            found.set_floor(text("floor"));
+        } else if step.has("read") {
+            found.update([(anchor.id.clone(), Some(anchor))].into());
+        } else if step.has("see") {
+            found.keep(&floor_response(step, anchor, text("note")), &Isometry3::identity());
+        } else {
+            let height = Vector3::y() * thousandths(step.integer("up_mm"));
+            found.move_to(height, Vector3::y(), step.has("waiting"));
+        }
+        let drawn = Vec::from_iter(found.shown().map(|(id, _)| id.as_str())).join(",");
+        let linked = found.linked.iter().map(|it| it.anchor.as_ref().unwrap().id.as_str());
+        let (floor, linked) = (found.floor.name.as_deref(), Vec::from_iter(linked).join(","));
+        vec![format!("{} [{drawn}] [{linked}] {}", floor.unwrap_or("-"), found.needs_floor())]
+    });
+}
+
+fn floor_response(
+    step: &Step<'_>,
+    anchor: v1::Anchor,
+    note: Option<String>,
+) -> v1::LocalizeResponse {
+    let links = vec![crate::link(&anchor.id, transform(&pose(0, 0)), transform(&pose(100, 0)))];
+    let note = note.map(|id| v1::Anchor { id, links, ..Default::default() });
+    let notes = note.map(|it| v1::LinkedAnchor { anchor: Some(it), ..Default::default() });
+    let needs_floor = step.has("needs");
+    let (linked_needing_floor, linked) = notes.into_iter().partition(|_| needs_floor);
+    let anchors = vec![v1::LocalizedAnchor {
+        anchor: Some(anchor),
+        tracking_from_anchor: Some(transform(&pose(0, 0))),
+        trusted: !needs_floor && !step.has("untrusted"),
+        needs_floor,
+        ..Default::default()
+    }];
+    v1::LocalizeResponse { anchors, linked, linked_needing_floor, ..Default::default() }
 }
 
 #[test]

@@ -61,9 +61,27 @@ async fn build_map_gets_one_attempt_with_the_whole_deadline() {
 async fn host_makes_one_call_whether_it_succeeds_or_fails() {
     let nodes = fake::start(1).await;
     let (client, node) = (connect(&nodes).await, &nodes[0]);
-    let host = || client.host(Vec::new(), Axes::OpenGl, v1::RigidTransform::default(), anchor());
+    let at = v1::RigidTransform::default();
+    let host = || client.host(Vec::new(), Axes::OpenGl, at, anchor(), None);
     assert_eq!(host().await.unwrap().anchor, anchor());
     node.script([fail(Reason::FeatureMapTooLarge)]);
     assert_eq!(host().await.unwrap_err().reason(), Some(Reason::FeatureMapTooLarge));
     assert_eq!(*node.received.lock(), ["host", "host"]);
+}
+
+#[tokio::test]
+async fn host_stores_its_floor_as_a_tag_and_refuses_a_bad_one_without_a_call() {
+    let nodes = fake::start(1).await;
+    let client = connect(&nodes).await;
+    let host = async |tags: &[&str], floor: Option<&str>| {
+        let anchor = v1::Anchor { tags: tags.iter().map(|&it| it.into()).collect(), ..anchor() };
+        let hosted = client.host(Vec::new(), Axes::OpenGl, Default::default(), anchor, floor).await;
+        hosted.map(|it| it.anchor.tags).map_err(|error| error.to_string())
+    };
+    assert!(host(&[], Some(" ")).await.unwrap_err().contains("such as \"3\""));
+    assert!(host(&["floor:3"], None).await.unwrap_err().contains("Some(\"3\")"));
+    assert!(nodes[0].received.lock().is_empty());
+    assert_eq!(host(&["door"], Some(" B1 ")).await.unwrap(), ["door", "floor:b1"]);
+    assert_eq!(host(&["floor:B1"], Some("b1")).await.unwrap(), ["floor:B1"]);
+    assert_eq!(host(&["floor:4"], Some("3")).await.unwrap(), ["floor:4", "floor:3"]);
 }

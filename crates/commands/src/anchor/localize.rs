@@ -12,6 +12,7 @@ use anchorhold_device::convert::observation_to_wire;
 use anchorhold_localization::{Camera, DescriptorKind, Gravity, Query};
 use anchorhold_photos::{BLANK, ExtractConfig, FocalSource, Photo, draw, extract, is_blank};
 use anchorhold_proto::convert::transform_from_wire;
+use anchorhold_proto::floor::floor_name;
 use clap::Args;
 
 use self::report::Localized;
@@ -33,7 +34,7 @@ pub struct LocalizeArgs {
     photo: Option<PathBuf>,
     /// In place of a photo: check a session that an SDK has recorded, and name the mistake in its frames.
     /// Needs no cluster
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["photo", "anchors", "radio", "near", "camera", "draw"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["photo", "anchors", "radio", "near", "floor", "camera", "draw"])]
     session: Option<PathBuf>,
     /// Search this anchor's map, ignoring the position; may be given up to 64 times
     #[arg(long = "anchor", value_name = "ID")]
@@ -53,6 +54,9 @@ pub struct LocalizeArgs {
     /// How far the camera may be from an anchor whose map it sees, in meters [default: 100]
     #[arg(long, value_name = "METERS")]
     range_m: Option<f64>,
+    /// The floor on which the photo was taken. An anchor with a tag such as floor:3 is trusted only on its floor
+    #[arg(long, value_name = "NAME", value_parser = floor_name)]
+    floor: Option<String>,
     /// A line of COLMAP's cameras.txt without its id, for the pixels as they are stored, such as
     /// "PINHOLE 800 600 700 700 400 300" [default: a guess from EXIF, which is refined]
     #[arg(long, value_name = "MODEL WIDTH HEIGHT PARAMS...")]
@@ -212,6 +216,7 @@ impl LocalizeArgs {
             observation: Some(axes.convert(observation)),
             prior: Some(prior.clone()),
             filter: Some(self.filter.to_wire()?),
+            floor: self.floor.clone().unwrap_or_default(),
             read: Some(self.consistency.to_wire()),
             ..Default::default()
         };

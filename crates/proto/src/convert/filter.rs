@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::access::Scope;
 use super::anchor::{anchor_id_from_wire, check_tags};
 use crate::field::{Within, check_length};
+use crate::floor::{fits_floor, floors_of};
 use crate::limits::{
     CREATOR_BYTES_MAX, FEATURE_MAP_FORMAT_BYTES_MAX, FILTER_PROPERTIES_MAX, FILTER_TAGS_MAX,
     PROPERTIES_BYTES_MAX,
@@ -35,6 +36,8 @@ pub struct FilterSpec {
     pub feature_map_format: Option<String>,
     /// What must be true of it.
     pub expression: Option<Expression>,
+    /// The floor that it must be on, if it has any. Only `Localize` sets it, in a finalized cluster.
+    pub floor: Option<String>,
     /// Where it must lie. Set by the server from the caller's token.
     pub scope: Option<Scope>,
     /// Who must see it; `None` sees every anchor. Set by the server from the caller's token.
@@ -108,6 +111,7 @@ impl FilterSpec {
             && self.creator.is_none()
             && self.linked_to.is_none()
             && self.expression.is_none()
+            && self.floor.is_none()
             && self.scope.is_none()
     }
 
@@ -118,6 +122,18 @@ impl FilterSpec {
 
     /// Whether it lets an anchor pass.
     pub fn passes(&self, anchor: &Anchor) -> bool {
+        self.passes_on_any_floor(anchor)
+            && (self.floor.is_none() || fits_floor(&anchor.tags, self.floor.as_slice()))
+    }
+
+    /// The floors that a request with this filter names: its `floor`, or else those of its tags.
+    pub fn named_floors(&self) -> Vec<String> {
+        let of_tags = || floors_of(self.tags_all.iter().chain(&self.tags_any));
+        self.floor.clone().map_or_else(of_tags, |floor| vec![floor])
+    }
+
+    /// Whether it would let an anchor pass without its `floor`.
+    pub fn passes_on_any_floor(&self, anchor: &Anchor) -> bool {
         let format = anchor.feature_map.as_ref().map(|map| &map.format);
         self.sees(anchor)
             && self.feature_map_format.as_ref().is_none_or(|wanted| format == Some(wanted))
@@ -148,6 +164,15 @@ enum Tail {
     WithExpression(Option<Scope>, Option<Arc<Viewer>>, Option<String>, Option<AnchorId>, String),
     /// The same for an expression in the current dialect. Since format 10.
     WithExpression10(Option<Scope>, Option<Arc<Viewer>>, Option<String>, Option<AnchorId>, String),
+    /// The fields of `Viewed`, an expression in the current dialect, and a floor. Since format 10.
+    OnFloor {
+        scope: Option<Scope>,
+        viewer: Option<Arc<Viewer>>,
+        creator: Option<String>,
+        linked_to: Option<AnchorId>,
+        expression: Option<String>,
+        floor: String,
+    },
 }
 
 impl Serialize for FilterSpec {
@@ -162,13 +187,20 @@ impl Serialize for FilterSpec {
             creator,
             linked_to,
             expression,
+            floor,
         } = self;
         let mut fields = serializer.serialize_struct("FilterSpec", 5)?;
         fields.serialize_field("properties", properties)?;
         fields.serialize_field("tags_all", tags_all)?;
         fields.serialize_field("tags_any", tags_any)?;
         fields.serialize_field("feature_map_format", feature_map_format)?;
-        if let Some(expression) = expression {
+        if let Some(floor) = floor.clone() {
+            let (scope, viewer, creator) = (*scope, viewer.clone(), creator.clone());
+            let expression = expression.as_ref().map(|it| it.text().to_owned());
+            let tail =
+                Tail::OnFloor { scope, viewer, creator, linked_to: *linked_to, expression, floor };
+            fields.serialize_field("scope", &tail)?;
+        } else if let Some(expression) = expression {
             let (viewer, text) = (viewer.clone(), expression.text().to_owned());
             let variant = match expression.dialect() {
                 Dialect::Previous => Tail::WithExpression,
@@ -194,7 +226,7 @@ impl<'de> Deserialize<'de> for FilterSpec {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (properties, tags_all, tags_any, feature_map_format, tail) =
             Deserialize::deserialize(deserializer)?;
-        let mut expression = None;
+        let (mut expression, mut floor) = (None, None);
         let (scope, viewer, creator, linked_to) = match tail {
             Tail::Unscoped => (None, Some(Arc::default()), None, None),
             Tail::Scoped(scope) => (Some(scope), Some(Arc::default()), None, None),
@@ -210,6 +242,11 @@ impl<'de> Deserialize<'de> for FilterSpec {
                 expression = Some(Expression::parse(&text).map_err(D::Error::custom)?);
                 (scope, viewer, creator, linked_to)
             }
+            Tail::OnFloor { scope, viewer, creator, linked_to, expression: text, floor: name } => {
+                let parsed = text.map(|text| Expression::parse(&text)).transpose();
+                (expression, floor) = (parsed.map_err(D::Error::custom)?, Some(name));
+                (scope, viewer, creator, linked_to)
+            }
         };
         Ok(Self {
             properties,
@@ -221,6 +258,7 @@ impl<'de> Deserialize<'de> for FilterSpec {
             creator,
             linked_to,
             expression,
+            floor,
         })
     }
 }

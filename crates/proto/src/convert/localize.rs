@@ -11,6 +11,7 @@ use super::horizontal::horizontal_from_wire;
 use super::query::{NearSpec, ReadSpec, read_from_wire};
 use super::radio::radio_from_wire;
 use crate::field::{Within, check_length};
+use crate::floor::floor_name;
 use crate::limits::{
     ACCURACY_M_MAX, LOCALIZE_ANCHOR_ACCURACY_M_MAX, LOCALIZE_CANDIDATES_MAX,
     LOCALIZE_EVIDENCE_BYTES_MAX, LOCALIZE_IDS_MAX, LOCALIZE_RANGE_M_DEFAULT, LOCALIZE_SKIP_IDS_MAX,
@@ -25,7 +26,7 @@ pub struct LocalizeSpec {
     pub observation: v1::Observation,
     /// Where to look.
     pub prior: Prior,
-    /// Which anchors count.
+    /// Which anchors count. It has the request's floor.
     pub filter: FilterSpec,
     /// How to read.
     pub read: ReadSpec,
@@ -81,7 +82,8 @@ pub fn localize_from_wire(request: v1::LocalizeRequest) -> Result<LocalizeSpec, 
             Prior::Radio(radio_from_wire(radio).within("radio")?)
         }
     };
-    let filter = FilterSpec::from_wire(request.filter).within("filter")?;
+    let mut filter = FilterSpec::from_wire(request.filter).within("filter")?;
+    filter.floor = (!request.floor.is_empty()).then(|| floor_name(&request.floor)).transpose()?;
     let linked_filter = FilterSpec::from_wire(request.linked_filter).within("linked_filter")?;
     if linked_filter.linked_to.is_some() {
         return Err(FieldError::invalid(

@@ -169,6 +169,8 @@ impl Localization<'_> {
 
     fn why_none(&self, prior: &Prior) -> String {
         let other = if self.skipped.is_empty() { "" } else { " other than those of `skip_ids`" };
+        let floor = self.filter.floor.as_ref().map(|floor| format!(" for floor {floor:?}"));
+        let other = floor.unwrap_or_default() + other;
         match prior {
             Prior::Anchors(_) => format!("no anchor{other} is named"),
             Prior::Position(near) => format!(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anchorhold_consensus::Replica;
-use anchorhold_device::search::miss;
+use anchorhold_device::search::{floor_miss, miss};
 use anchorhold_proto::v1;
 use prost::Message as _;
 
@@ -35,6 +35,10 @@ pub(super) async fn localize(
     };
     let (mut anchors, mut absent) = (Vec::new(), Vec::new());
     for (id, anchor) in ids.into_iter().zip(stored) {
+        if let Some(miss) = anchor.as_ref().and_then(|anchor| floor_miss(&filter, anchor)) {
+            absent.push(miss);
+            continue;
+        }
         let why = match anchor.filter(|anchor| filter.sees(anchor)) {
             Some(anchor) if filter.passes(&anchor) => {
                 anchors.push(anchor);

@@ -14,6 +14,7 @@ mod deadlines;
 mod distant_regions;
 mod fencing;
 mod finalize;
+mod floors;
 mod grants;
 mod guards;
 mod healing;

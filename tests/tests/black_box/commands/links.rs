@@ -32,7 +32,7 @@ async fn links_come_back_from_a_backup_and_from_an_import_that_keeps_ids() {
     let anchor = v1::Anchor { pose: Some(v1::Pose::on_earth(1.0, 2.0, 0.0)), ..Default::default() };
     let frames = photos.iter().take(3).map(frame).collect();
     let wall = client
-        .host(frames, Axes::OpenCv, Default::default(), anchor.clone())
+        .host(frames, Axes::OpenCv, Default::default(), anchor.clone(), None)
         .await
         .unwrap()
         .anchor

@@ -53,6 +53,16 @@ impl Shell {
     }
 }
 
+fn an_anchor_with_a_floor_is_trusted_on_it(shell: &Shell, scene: &Path, view: &PosedPhoto) {
+    let (id, camera) = (shell.mapped_anchor(["49", "8"], scene, &[]), Scene::camera().to_string());
+    shell.json(&["anchor", "update", &id, "--tag", "floor:3"]);
+    let line = ["localize", name(&view.path), "--anchor", &id, "--camera", &camera];
+    let found = &shell.json(&line)["anchors"][0];
+    assert!(found["trusted"] == false && text(&found["warning"]).contains("--floor"), "{found}");
+    assert_eq!(shell.json(&[&line[..], &["--floor=3"]].concat())["anchors"][0]["trusted"], true);
+    shell.fails(&[&line[..], &["--floor=4"]].concat(), NOT_FOUND, "not on floor \"4\"");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rendered_view_is_localized_and_bad_input_is_named() {
     let cluster = shared().await;
@@ -90,6 +100,8 @@ async fn a_rendered_view_is_localized_and_bad_input_is_named() {
     assert_eq!(result["misses"][0]["id"], id);
 
     a_moved_anchor_is_found_by_radio_and_placed_in_a_session(&shell, dir.path(), view);
+
+    an_anchor_with_a_floor_is_trusted_on_it(&shell, dir.path(), view);
 
     // The kind of the map is found out.
     let orb = shell.mapped_anchor(["48", "8"], dir.path(), &["--descriptor=orb"]);

@@ -140,7 +140,7 @@ impl Walk {
             }
             capture.add(frame.clone());
         }
-        let hosted = client.host(capture.frames(), Axes::OpenCv, at, record()).await.unwrap();
+        let hosted = client.host(capture.frames(), Axes::OpenCv, at, record(), None).await.unwrap();
         hosted.anchor.id
     }
 

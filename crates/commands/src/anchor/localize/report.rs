@@ -8,6 +8,9 @@ use crate::anchor::map_parts::kind_name;
 use crate::anchor::record::AnchorRecord;
 use crate::context::output::{self, counted};
 
+const NEEDS_FLOOR: &str =
+    "the anchor has a floor, and like floors look the same: name the photo's with --floor";
+
 /// Where a photo was taken.
 #[derive(Serialize)]
 pub(super) struct Localized {
@@ -178,7 +181,7 @@ impl From<v1::LocalizedAnchor> for Recognized {
             tracking_from_anchor: found.tracking_from_anchor.map(Transform::from),
             map_share_in_view: found.map_share_in_view,
             trusted: found.trusted,
-            warning: found.warning,
+            warning: if found.needs_floor { NEEDS_FLOOR.to_owned() } else { found.warning },
             position_sigma_m: variances().take(3).sum::<f64>().sqrt(),
             rotation_sigma_deg: variances().skip(3).sum::<f64>().sqrt().to_degrees(),
             covariance: found.covariance.chunks(6).map(<[f64]>::to_vec).collect(),

@@ -77,7 +77,8 @@ pub(super) async fn add_linked(
             is_cut |= !kept.contains_key(&anchor.id);
         }
     }
-    (response.linked, response.linked_truncated) = (place(&resolved, kept), is_partial || is_cut);
+    place(&resolved, kept, response);
+    response.linked_truncated = is_partial || is_cut;
     Ok(contributions)
 }
 

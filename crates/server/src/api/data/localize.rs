@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_device::convert::observation_from_wire;
 use anchorhold_device::evidence::Evidence;
 use anchorhold_device::jpeg;
-use anchorhold_device::search::finish;
+use anchorhold_device::search::{check_floors, finish};
 use anchorhold_localization::{FrameFault, check_tracked_frame};
 use anchorhold_mapping::is_blank;
 use anchorhold_proto::convert::{Prior, localize_from_wire, transform_from_wire};
@@ -19,6 +20,7 @@ use super::linked::add_linked;
 use super::names::Replaced;
 use super::reply::{serving, session_token_of_read};
 use super::{confinement, resolve_record};
+use crate::api::admin::require_finalized;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
 use crate::auth::own;
@@ -79,6 +81,9 @@ async fn search(
     let field = |item| format!("skip_ids[{item}]");
     let mut skipped_names = Replaced::within(account, &mut request.skip_ids, field)?;
     let mut spec = localize_from_wire(request)?;
+    if spec.filter.floor.is_some() {
+        require_finalized(&call.core, FORMAT_10, "`floor`")?;
+    }
     call.confine("filter", &mut spec.filter)?;
     call.confine("linked_filter", &mut spec.linked_filter)?;
     check_prior(call, &spec.prior)?;
@@ -106,8 +111,12 @@ async fn search(
         Ok(observation) => localization.run(spec.prior, observation).await?,
         Err(fault) => (localization.refuse(&spec.prior, &fault), Contributions::default()),
     };
+    let Localization { filter, .. } = localization;
     if let Some(evidence) = evidence {
         evidence.finish(&std::mem::take(&mut response.evidence), &mut response);
+    }
+    if call.core.host.protocol().has_format(FORMAT_10) {
+        check_floors(&filter, &mut response);
     }
     contributions.merge(&replaced.seen);
     contributions.merge(&skipped_names.seen);

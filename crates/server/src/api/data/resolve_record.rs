@@ -47,7 +47,9 @@ fn why_failed(response: &v1::LocalizeResponse) -> Option<&'static str> {
     if response.anchors.is_empty() {
         return Some(response.misses.first().map_or("UNSPECIFIED", reason_of));
     }
-    response.anchors.iter().all(|found| !found.trusted).then_some("UNTRUSTED")
+    let needs_floor = response.anchors.iter().any(|found| found.needs_floor);
+    let why = if needs_floor { "NEEDS_FLOOR" } else { "UNTRUSTED" };
+    response.anchors.iter().all(|found| !found.trusted).then_some(why)
 }
 
 fn reason_of(miss: &v1::LocalizeMiss) -> &'static str {
@@ -94,5 +96,8 @@ mod tests {
         assert_eq!(why(&[]), Some("AMBIGUOUS"));
         assert_eq!(why(&[false]), Some("UNTRUSTED"));
         assert_eq!(why(&[false, true]), None);
+        let anchors = vec![v1::LocalizedAnchor { needs_floor: true, ..Default::default() }];
+        let waiting = v1::LocalizeResponse { anchors, ..Default::default() };
+        assert_eq!(why_failed(&waiting), Some("NEEDS_FLOOR"));
     }
 }

@@ -144,7 +144,7 @@ async fn a_night_frame_that_is_found_by_id_is_found_among_256_maps() {
     for anchor in roads.visits["anchors"].as_array().unwrap() {
         let frames = anchor["host"].as_array().unwrap().iter().map(|it| roads.frame(it)).collect();
         let at = transform_to_wire(&truth(anchor));
-        let id = client.host(frames, Axes::OpenCv, at, record()).await.unwrap().anchor.id;
+        let id = client.host(frames, Axes::OpenCv, at, record(), None).await.unwrap().anchor.id;
         for name in anchor["queries"]["night"].as_array().unwrap() {
             for frame in [roads.frame(name), halved(roads.frame(name))] {
                 let found = async |request: v1::LocalizeRequest| {
