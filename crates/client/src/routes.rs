@@ -124,7 +124,7 @@ impl Routes {
     /// Whether these routes are from before a failover that `known` has seen. Versions are not
     /// compared: a failover can undo splits.
     pub(crate) fn predates(&self, known: &Self) -> bool {
-        self.routes.iter().any(|route| {
+        self.routes.iter().filter(|route| !route.range.is_empty()).any(|route| {
             known.route(route.range.start).is_some_and(|it| route.incarnation < it.incarnation)
         })
     }

@@ -94,7 +94,7 @@ pub fn weighted_split_key(anchors: &[(Key, u64)]) -> Option<Key> {
 }
 
 /// Where to cut a range so that of these keys, which are in order and may repeat, at least a quarter
-/// lies on each side: just before the median, or at the border of its home cell, so that a place stays in one
+/// lies on each side: just before the median, or beside its home cell, so that a place stays in one
 /// shard. `None` if there is no such place: there are fewer than two, or most are the same.
 pub fn split_key(keys: &[Key]) -> Option<Key> {
     let middle = *keys.get(keys.len() / 2)?;
@@ -106,14 +106,11 @@ pub fn split_key(keys: &[Key]) -> Option<Key> {
         let left = keys.partition_point(|key| key < at);
         keys.len() <= 4 * left && keys.len() <= 4 * (keys.len() - left)
     };
-    // Routes and session tokens show the key to every token, so it is no anchor's id: it is the shortest
-    // key after its predecessor.
+    // Session tokens show the key to every token, so it is the shortest one after its predecessor. It tells
+    // no anchor's id or cell, but only the area that the anchors on both sides share.
     let shortened = |at: Key| {
         let before = keys[..keys.partition_point(|key| *key < at)].last();
-        match before.filter(|_| at != cell(at)) {
-            Some(before) => Key(at.0 & (u128::MAX << (before.0 ^ at.0).ilog2())),
-            None => at,
-        }
+        before.map_or(at, |before| Key(at.0 & (u128::MAX << (before.0 ^ at.0).ilog2())))
     };
     [Some(cell(middle)), next_cell, Some(middle), next]
         .into_iter()

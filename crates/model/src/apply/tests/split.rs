@@ -138,6 +138,12 @@ fn the_middle_is_a_cells_border_where_that_is_fair() {
 }
 
 #[test]
+fn a_split_key_tells_only_the_area_that_its_neighbors_share() {
+    let keys = [0x4123_4567_89ab_cdef_u128 << 32, 0x4765_4321_89ab_cdef << 32].map(Key);
+    assert_eq!(split_key(&keys), Some(Key(0x44 << 88)));
+}
+
+#[test]
 fn the_split_key_halves_the_maps_unless_one_outweighs_the_rest() {
     let keys = keys_of_one_cell(9);
     let cut = |maps: usize| {

@@ -2,13 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use anchorhold_model::KeyRange;
+use anchorhold_consensus::FORMAT_10;
+use anchorhold_model::{Key, KeyRange};
 use anchorhold_proto::convert::{epoch_to_wire, range_to_wire, role_to_wire};
 use anchorhold_proto::v1::routing_service_server::RoutingService;
 use anchorhold_proto::{Failure, v1};
 
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door, salvage};
+
+/// The bits of a key that name its account and its S2 cell of level 4, which is about 500 km wide.
+const COARSE_KEY_MASK: u128 = !(u128::MAX >> (32 + 3 + 2 * 4));
 
 /// The service.
 #[derive(Clone)]
@@ -38,6 +42,9 @@ fn routes(call: &Call) -> Result<v1::GetRoutesResponse, Failure> {
     let core = &call.core;
     let catalog = core.catalog();
     let table = core.routes.table();
+    // A shard's bound can lie between two anchors of one room. A route that is wrong for a key costs a hop.
+    let is_coarse = call.caller.is_for_known_ids() && core.host.protocol().has_format(FORMAT_10);
+    let shown = |key: Key| if is_coarse { Key(key.0 & COARSE_KEY_MASK) } else { key };
     let mut named = BTreeSet::new();
     let mut routes = Vec::new();
     for shard in table.overlapping(&KeyRange::of_account(account)) {
@@ -49,8 +56,9 @@ fn routes(call: &Call) -> Result<v1::GetRoutesResponse, Failure> {
             node_id: replica.node_id.0,
             role: role_to_wire(replica.role).into(),
         });
+        let range = KeyRange { start: shown(shard.range.start), end: shard.range.end.map(shown) };
         routes.push(v1::Route {
-            range: Some(range_to_wire(&shard.range)),
+            range: Some(range_to_wire(&range)),
             shard_id: shard.shard_id.0,
             epoch: Some(epoch_to_wire(shard.epoch)),
             leader_node_id: leader.map_or(0, |leader| leader.0),
