@@ -9,7 +9,8 @@ use super::Scope;
 use super::filter::FilterSpec;
 use super::query::list_from_wire;
 use super::region::RegionSpec;
-use crate::{FieldError, QueryHash, ResumeToken, v1};
+use crate::query::Dialect;
+use crate::{FieldError, QueryHash, Reason, ResumeToken, v1};
 
 /// A checked request to watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,7 +32,8 @@ pub struct WatchSpec {
 }
 
 /// Checks a request to watch the anchors of an account within the caller's scope. Tokens are bound to
-/// the cluster too: one that was restored from a backup has the same accounts, but other revisions.
+/// the cluster too: one that was restored from a backup has the same accounts, but other revisions. If the
+/// expression searches within text, they are bound to the `dialect`, which decides what it matches.
 ///
 /// # Errors
 /// [`FieldError`] with a path within the request.
@@ -40,6 +42,7 @@ pub fn watch_from_wire(
     account: u32,
     scope: Option<Scope>,
     viewer: Option<Arc<Viewer>>,
+    dialect: Dialect,
     request: v1::WatchRequest,
 ) -> Result<WatchSpec, FieldError> {
     let v1::WatchRequest {
@@ -66,8 +69,22 @@ pub fn watch_from_wire(
         conditions.extend((group.len() as u64).to_be_bytes());
         conditions.extend(group.as_bytes());
     }
-    let query = QueryHash::of("Watch", account, &conditions);
-    let list = list_from_wire(account, list)?;
+    let mut list = list_from_wire(account, list)?;
+    let mut query = QueryHash::of("Watch", account, &conditions);
+    if dialect == Dialect::Current {
+        list.filter.use_current_dialect().map_err(|error| error.within("filter"))?;
+    }
+    if list.filter.expression.as_ref().is_some_and(|it| it.condition().searches_text()) {
+        let mut other = QueryHash::of("Watch without accents", account, &conditions);
+        if dialect == Dialect::Current {
+            std::mem::swap(&mut query, &mut other);
+        }
+        if matches!(ResumeToken::decode(&resume_token, other), Ok(Some(_))) {
+            let problem = "the cluster's upgrade has changed what the expression's search matches: \
+                           watch again with `include_existing` and no token";
+            return Err(FieldError::because(Reason::ResumeTokenExpired, "resume_token", problem));
+        }
+    }
     Ok(WatchSpec {
         space: list.space,
         region: list.region,

@@ -130,6 +130,22 @@ impl PartialEq for Expression {
 impl Eq for Expression {}
 
 impl Condition {
+    /// Whether a part of it searches within a value, so that the dialect decides what it matches.
+    pub(crate) fn searches_text(&self) -> bool {
+        match self {
+            Self::And(parts) | Self::Or(parts) => parts.iter().any(Self::searches_text),
+            Self::Not(part) => part.searches_text(),
+            Self::Contains(..) => true,
+            Self::IsSet(_)
+            | Self::HasTag(_)
+            | Self::Text(..)
+            | Self::Number(..)
+            | Self::In { .. }
+            | Self::Quality(..)
+            | Self::Time(..) => false,
+        }
+    }
+
     /// `folded` keeps the values that were searched, so that each is folded once for an anchor.
     fn holds<'a>(
         &'a self,

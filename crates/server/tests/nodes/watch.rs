@@ -7,6 +7,7 @@ use std::time::Duration;
 use anchorhold_model::ShardId;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::convert::{time_to_wire, watch_from_wire};
+use anchorhold_proto::query::Dialect;
 use anchorhold_proto::v1::WatchEventType as Type;
 use anchorhold_proto::v1::watch_service_client::WatchServiceClient;
 use anchorhold_proto::{Reason, WatchPosition, admin_v1, reason_of, v1};
@@ -223,8 +224,15 @@ async fn never_leaves_a_gap_without_an_error(cluster: &Cluster) {
 
     let id: anchorhold_model::AnchorId = ids[0].parse().unwrap();
     let cluster_id = core(cluster, 0).host.identity().cluster_id;
-    let spec =
-        watch_from_wire(cluster_id, id.account().0, None, None, resuming(&again.token)).unwrap();
+    let spec = watch_from_wire(
+        cluster_id,
+        id.account().0,
+        None,
+        None,
+        Dialect::Current,
+        resuming(&again.token),
+    )
+    .unwrap();
     let mut token = spec.resume_token.unwrap();
     let (range, position) = token.spans()[0];
     token.set(range, Some(WatchPosition { incarnation: 0, ..position }));
@@ -354,6 +362,7 @@ async fn watches_that_share_a_poll_miss_nothing_and_advance_without_events() {
                 1,
                 None,
                 None,
+                Dialect::Current,
                 resumed,
             )
             .unwrap()
@@ -392,5 +401,28 @@ async fn sparse_tokens_come_with_existing_anchors_and_resume_without_a_gap() {
     let mut resumed = Stream::open(&cluster, 0, &key, resuming(&token)).await.unwrap();
     resumed.expect_all(Type::Created, &created).await;
     drop((stream, resumed));
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_searches_within_text_does_not_resume_across_finalizing() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.unfinalize().await;
+    let key = cluster.account("one", 1).await;
+    let resumed = async |expression: &str, token: &str| {
+        let filter = Some(v1::Filter { expression: expression.to_owned(), ..Default::default() });
+        let request = v1::WatchRequest { filter, ..resuming(token) };
+        let stream = Stream::open(&cluster, 0, &key, request).await;
+        stream.map(|stream| stream.token).map_err(|status| reason_of(&status))
+    };
+    let (search, comparison) = ("quality > 0.5 OR NOT alias:'zurich'", "alias = 'zurich'");
+    let searched = resumed(search, "").await.unwrap();
+    let compared = resumed(comparison, "").await.unwrap();
+    resumed(search, &searched).await.unwrap();
+
+    crate::token_defaults::finalize(&cluster).await;
+    assert_eq!(resumed(search, &searched).await, Err(Some(Reason::ResumeTokenExpired)));
+    resumed(comparison, &compared).await.unwrap();
+    resumed(search, &resumed(search, "").await.unwrap()).await.unwrap();
     cluster.stop_all().await;
 }

@@ -9,8 +9,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::AccountNumber;
 use anchorhold_proto::convert::{WatchSpec, watch_from_wire};
+use anchorhold_proto::query::Dialect;
 use anchorhold_proto::v1::watch_service_server::WatchService;
 use anchorhold_proto::{Failure, Reason, v1};
 use futures::StreamExt as _;
@@ -87,8 +89,9 @@ impl Watches {
             let account = call.account()?;
             let cluster_id = call.core.host.identity().cluster_id;
             let (scope, viewer) = (call.caller.scope(), call.caller.viewer().cloned());
-            let mut spec = watch_from_wire(cluster_id, account.0, scope, viewer, request)?;
-            call.confine("filter", &mut spec.filter)?;
+            let is_finalized = call.core.host.protocol().has_format(FORMAT_10);
+            let dialect = if is_finalized { Dialect::Current } else { Dialect::Previous };
+            let spec = watch_from_wire(cluster_id, account.0, scope, viewer, dialect, request)?;
             confinement::check_region(&call, spec.space, spec.region.as_ref())?;
             let holder = Holder::of(&call.caller);
             let opening = Opening { account, spec, holder, deadline: call.deadline, silence };
