@@ -250,7 +250,8 @@ impl Updater<'_> {
                     in_quotes(&old.alias)
                 )));
             }
-            let mut paths = vec!["*".to_owned()];
+            // An empty orientation in the file clears the stored one, in either frame.
+            let mut paths = vec!["*".to_owned(), "pose.geo.orientation".to_owned()];
             paths.extend((new.audience != old.audience).then(|| "audience".to_owned()));
             let update_mask = Some(prost_types::FieldMask { paths });
             let request =
@@ -278,7 +279,10 @@ impl Updater<'_> {
 }
 
 /// The anchor of each id or `alias:TEXT`, if it exists.
-async fn get(client: &Client, ids: Vec<String>) -> anyhow::Result<Vec<Option<v1::Anchor>>> {
+pub(super) async fn get(
+    client: &Client,
+    ids: Vec<String>,
+) -> anyhow::Result<Vec<Option<v1::Anchor>>> {
     let mut anchors = Vec::new();
     for ids in ids.chunks(BATCH_ROWS) {
         let request = v1::BatchGetAnchorsRequest { ids: ids.to_vec(), read: None };

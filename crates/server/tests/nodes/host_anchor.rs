@@ -280,5 +280,47 @@ async fn a_repeated_hosting_with_other_fields_is_refused_once_the_upgrade_is_fin
     };
     let updated = cluster.anchors(0, &key).update_anchor(update).await.unwrap().into_inner().anchor;
     assert_eq!(host(&device, &public).await.ok(), updated);
+    assert_refused(host(&device, &private).await, Reason::RequestIdReused, &hosted.id);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pose_without_an_orientation_keeps_the_stored_one_once_the_upgrade_is_finalized() {
+    let (mut cluster, key) = start().await;
+    cluster.unfinalize().await;
+    let turned = Some(v1::Quaternion { x: 1.0, y: 0.0, z: 0.0, w: 0.0 });
+    let identity = Some(v1::Quaternion { x: 0.0, y: 0.0, z: 0.0, w: 1.0 });
+    let pose = |is_local, height_m, orientation| {
+        let frame = if is_local {
+            let at = v1::LocalPose { space: 7, z_m: height_m, orientation, ..Default::default() };
+            v1::pose::Frame::Local(at)
+        } else {
+            v1::pose::Frame::Geo(v1::GeoPose { height_m, orientation, ..Default::default() })
+        };
+        Some(v1::Pose { frame: Some(frame) })
+    };
+    // Moves a new anchor that is turned, and checks its orientation.
+    let check = async |is_local, paths: &[&str], given, expected| {
+        let anchor = v1::Anchor { pose: pose(is_local, 0.0, turned), ..Default::default() };
+        let id = cluster.put(&key, anchor).await.unwrap().id;
+        let paths = paths.iter().map(ToString::to_string).collect();
+        let update = v1::UpdateAnchorRequest {
+            anchor: Some(v1::Anchor { id, pose: pose(is_local, 5.0, given), ..Default::default() }),
+            update_mask: Some(prost_types::FieldMask { paths }),
+            ..Default::default()
+        };
+        let moved = cluster.anchors(0, &key).update_anchor(update).await.unwrap().into_inner();
+        assert_eq!(moved.anchor.unwrap().pose, pose(is_local, 5.0, expected));
+    };
+    check(false, &["pose"], None, identity).await;
+
+    crate::token_defaults::finalize(&cluster).await;
+    for is_local in [false, true] {
+        for paths in [&[][..], &["pose"], &["*"]] {
+            check(is_local, paths, None, turned).await;
+            check(is_local, paths, identity, identity).await;
+        }
+        check(is_local, &["*", "pose.geo.orientation"], None, identity).await;
+    }
     cluster.stop_all().await;
 }

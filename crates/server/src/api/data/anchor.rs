@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::{
-    AccountNumber, Alias, Anchor, AnchorId, FeatureMap, Key, MapQuality, OperationId, Outcome,
-    Rejection, RequestId, Write,
+    AccountNumber, Alias, Anchor, AnchorId, FeatureMap, FieldEdit, Key, MapQuality, OperationId,
+    Outcome, Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
     AnchorDraft, EITHER_KEY_PREFIX, ReadSpec, alias_from_wire, anchor_id_from_wire,
@@ -99,7 +100,7 @@ async fn batch_create(
     let drafts = drafts_from_wire(request.anchors)?.into_iter().zip(ids).zip(aliases);
     let items = drafts
         .map(|((draft, id), alias)| {
-            Ok(NewAnchor { draft: draft?, id: id?, alias: alias?, map: None })
+            Ok(NewAnchor { draft: draft?, id: id?, alias: alias?, map: None, is_repeat: false })
         })
         .collect();
     let (results, contributions) = create_all(&call, account, request_id, items).await;
@@ -128,6 +129,8 @@ pub(super) struct NewAnchor {
     id: Option<AnchorId>,
     alias: Option<Alias>,
     pub(super) map: Option<(FeatureMap, MapQuality)>,
+    /// Whether it is allowed already, and an earlier attempt has created it. It then gets no other id.
+    pub(super) is_repeat: bool,
 }
 
 impl NewAnchor {
@@ -136,7 +139,7 @@ impl NewAnchor {
         let wire = anchor.ok_or_else(|| FieldError::missing("anchor"))?;
         let alias = alias_from_wire(&wire.alias).map_err(|error| error.within("anchor"))?;
         let draft = AnchorDraft::from_wire(wire).map_err(|error| error.within("anchor"))?;
-        Ok(Self { draft, id: None, alias, map: None })
+        Ok(Self { draft, id: None, alias, map: None, is_repeat: false })
     }
 
     /// Refuses what the caller may not create. Sets the creator.
@@ -193,7 +196,7 @@ pub(super) async fn create_all(
     let mut results: Vec<Result<v1::Anchor, Failure>> = Vec::with_capacity(items.len());
     let mut open = Vec::with_capacity(items.len());
     for (item, new) in items.into_iter().enumerate() {
-        match new.and_then(|new| new.allowed(call)) {
+        match new.and_then(|new| if new.is_repeat { Ok(new) } else { new.allowed(call) }) {
             Ok(new) => {
                 open.push((item, new));
                 results.push(Err(lost()));
@@ -225,7 +228,7 @@ pub(super) async fn create_all(
         for (((item, new), id), outcome) in open.into_iter().zip(ids).zip(outcomes) {
             if matches!(outcome, Ok(Outcome::Rejected(Rejection::AnchorExists))) {
                 results[item] = Err(refused(&Rejection::AnchorExists));
-                if new.id.is_none() {
+                if new.id.is_none() && !new.is_repeat {
                     taken.push((item, new));
                 }
             } else {
@@ -339,7 +342,15 @@ pub(super) async fn update(
     let anchor = request.anchor.as_mut().ok_or_else(|| FieldError::missing("anchor"))?;
     let name = names::stand_in(call.account()?, "anchor.id", &mut anchor.id)?;
     let either_keys = expand_either_keys(request.update_mask.as_mut());
-    let update = anchor_update_from_wire(request)?;
+    let keeps_orientation =
+        omits_orientation(&request) && call.core.host.protocol().has_format(FORMAT_10);
+    let mut update = anchor_update_from_wire(request)?;
+    if let Some(from) = update.patch.pose.take_if(|_| keeps_orientation) {
+        confinement::check_pose(&call, &from)?;
+        let position =
+            FieldEdit::Pose { from, axes: [true; 3], orientation: false, names_space: true };
+        update.edits.push(position);
+    }
     let (id, _) = names::resolve_name(&call, name, Purpose::Write(update.request_id)).await?;
     let (patch, if_version) = (Box::new(update.patch), update.if_version);
     let write = match update.edits {
@@ -375,6 +386,17 @@ pub(super) async fn update(
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token(&contributions),
     })
+}
+
+/// Whether an update has a pose without an orientation, and no path that clears the stored one.
+fn omits_orientation(request: &v1::UpdateAnchorRequest) -> bool {
+    let orientation = match request.anchor.as_ref().and_then(|anchor| anchor.pose?.frame) {
+        Some(v1::pose::Frame::Geo(pose)) => pose.orientation,
+        Some(v1::pose::Frame::Local(pose)) => pose.orientation,
+        None => return false,
+    };
+    let mut paths = request.update_mask.iter().flat_map(|mask| &mask.paths);
+    orientation.is_none() && !paths.any(|it| it.starts_with("pose.") && it.contains(".orientation"))
 }
 
 /// Makes a mask name both spellings of each key that may be meant in either. Returns those keys.

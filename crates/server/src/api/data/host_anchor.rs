@@ -1,8 +1,10 @@
 //! `LocalizationService.HostAnchor`: builds or checks a map, and creates an anchor with it in one write.
 
+use std::sync::Arc;
+
 use anchorhold_consensus::FORMAT_10;
 use anchorhold_device::convert::{MapParts, kind_to_wire};
-use anchorhold_model::{Anchor, AnchorId, FeatureMap, MapQuality};
+use anchorhold_model::{Anchor, AnchorId, FeatureMap, MapQuality, RequestId};
 use anchorhold_proto::convert::{
     accuracy_warning, anchor_to_wire, feature_map_from_wire, pose_from_wire, read_from_wire,
     request_id_from_wire, vector_to_wire,
@@ -51,11 +53,14 @@ pub(super) async fn host_anchor(
     }
     summary.warnings.extend(accuracy_warning(new.draft.accuracy.horizontal_m));
     let id = AnchorId::derive(call.account()?, &new.draft.pose, request_id, 0, 0);
-    let earlier = if is_given { hosted_earlier(&call, id, &new, &map).await? } else { None };
+    let earlier = if is_given { hosted_earlier(&call, id, &map).await? } else { None };
     new.map = Some((map, quality(&summary)));
 
     let (mut results, contributions) = match earlier {
-        Some((anchor, contributions)) => (vec![Ok(anchor)], contributions),
+        Some((anchor, contributions)) => {
+            check_repeat(&call, request_id, &anchor, new).await?;
+            (vec![Ok(anchor_to_wire(&anchor))], contributions)
+        }
         None => create_all(&call, call.account()?, request_id, vec![Ok(new)]).await,
     };
     Ok(v1::HostAnchorResponse {
@@ -71,34 +76,56 @@ pub(super) async fn host_anchor(
 async fn hosted_earlier(
     call: &Call,
     id: AnchorId,
-    new: &NewAnchor,
     map: &FeatureMap,
-) -> Result<Option<(v1::Anchor, Contributions)>, Failure> {
+) -> Result<Option<(Arc<Anchor>, Contributions)>, Failure> {
     let (mut found, contributions) = call.get_all(&[id], &read_from_wire(None)?).await;
     let found = found.pop().ok_or_else(lost)??;
     let Some(anchor) = found.filter(|it| it.feature_map == Some(map.summary())) else {
         return Ok(None);
     };
     confinement::check_pose(call, &anchor.pose)?;
-    // What an anchor was created with is unknown once it has changed.
-    let compares = anchor.created_by.is_some() && call.core.host.protocol().has_format(FORMAT_10);
-    if compares && !has_fields(call, &anchor, new.anchor(id)) {
-        let message = format!(
-            "the request id has hosted this map as the anchor {id}, with other fields: repeat a \
-             hosting unchanged, and then update the anchor"
-        );
-        let failure = Failure::new(Reason::RequestIdReused, message);
-        return Err(failure.with(METADATA_ANCHOR_ID, id.to_string()));
+    Ok(Some((anchor, contributions)))
+}
+
+/// Refuses a repeat that asks for other fields than `stored` was created with. Once the anchor has changed, only
+/// its shard can tell, and only while it remembers the request id.
+async fn check_repeat(
+    call: &Call,
+    request_id: RequestId,
+    stored: &Anchor,
+    mut new: NewAnchor,
+) -> Result<(), Failure> {
+    if !call.core.host.protocol().has_format(FORMAT_10) {
+        return Ok(());
     }
-    Ok(Some((anchor_to_wire(&anchor), contributions)))
+    let id = stored.id;
+    if call.caller.viewer().is_some() {
+        // A token does not choose the creator.
+        new.draft.creator.clone_from(&stored.creator);
+    }
+    let differs = if stored.created_by.is_some() {
+        !has_fields(stored, new.anchor(id))
+    } else {
+        new.is_repeat = true;
+        let (mut results, _) = create_all(call, id.account(), request_id, vec![Ok(new)]).await;
+        match results.pop().ok_or_else(lost)? {
+            Err(failure) if failure.reason.is_transient() => return Err(failure),
+            result => result.is_err_and(|failure| failure.reason == Reason::RequestIdReused),
+        }
+    };
+    if !differs {
+        return Ok(());
+    }
+    let message = format!(
+        "the request id has hosted this map as the anchor {id}, with other fields: repeat a hosting \
+         unchanged, and then update the anchor"
+    );
+    Err(Failure::new(Reason::RequestIdReused, message).with(METADATA_ANCHOR_ID, id.to_string()))
 }
 
 /// Whether a stored anchor has the fields that the caller has chosen for `asked`.
-fn has_fields(call: &Call, stored: &Anchor, asked: Anchor) -> bool {
-    // A token does not choose the creator.
-    let creator = if call.caller.viewer().is_some() { &stored.creator } else { &asked.creator };
+fn has_fields(stored: &Anchor, asked: Anchor) -> bool {
     let asked = Anchor {
-        creator: creator.clone(),
         create_time: stored.create_time,
         update_time: stored.update_time,
         version: stored.version,
