@@ -174,7 +174,12 @@ pub(crate) async fn revoke_key(
     account: u32,
     key_id: String,
 ) -> anyhow::Result<()> {
-    let request = admin_v1::RevokeApiKeyRequest { account, key_id, ..Default::default() };
+    let request = admin_v1::RevokeApiKeyRequest {
+        account,
+        key_id,
+        allow_unconfirmed: true,
+        ..Default::default()
+    };
     admin.revoke_api_key(request).await.context("revoking a key")?;
     Ok(())
 }

@@ -253,7 +253,8 @@ impl User {
             6..9 => {
                 let near =
                     v1::NearPoint::on_earth(position.latitude_deg, position.longitude_deg, 0.0, 8);
-                let reply = client.locate(v1::NearPoint { radius_m: Some(100.0), ..near }).await;
+                let near = v1::NearPoint { radius_m: Some(100.0), ..near }.into();
+                let reply = client.locate(v1::LocateRequest { allow_partial: true, ..near }).await;
                 let found = |it: v1::LocateResponse| {
                     shown(it.anchors.iter().filter_map(|located| located.anchor.as_ref()))
                 };

@@ -218,8 +218,9 @@ impl Stage {
     ) -> anyhow::Result<()> {
         let Position { latitude_deg, longitude_deg, height_m } = position;
         let near = v1::NearPoint::on_earth(latitude_deg, longitude_deg, height_m, k);
+        let request = v1::LocateRequest { allow_partial: true, ..near.into() };
         let start_ns = self.clock.now_ns();
-        let reply = self.client.locate(near).await;
+        let reply = self.client.locate(request).await;
         let end_ns = self.clock.now_ns();
         let (outcome, served) = match reply {
             Ok(reply) => {

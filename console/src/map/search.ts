@@ -259,22 +259,19 @@ async function nearest(account: Credential, [lon, lat]: LonLat, filter: Filter, 
   // A confined token may start outside its area only with a radius that reaches it.
   const radius = account.who.scope ? { radiusM: 30_000_000 } : {};
   // One more than `countMax` tells whether others are as near.
-  const locate = async (countMax: number): Promise<{ hits: Found["hits"]; isPartial: boolean }> => {
-    const { anchors, completeness } = await account.client(LocateService).locate({
+  const locate = async (countMax: number): Promise<Found["hits"]> => {
+    const { anchors } = await account.client(LocateService).locate({
       criterion: { case: "nearPoint", value: { point: { case: "horizontal", value: { position } }, k: countMax + 1, ...radius } },
       filter,
+      requireComplete: true,
     }, within(signal));
     const limitM = (anchors[NEAREST - 1]?.distanceM ?? Infinity) + TIE_M;
-    const hits = anchors.flatMap(({ anchor, distanceM }) => (anchor && (distanceM ?? 0) <= limitM ? [{ anchor, distanceM }] : []));
-    return { hits, isPartial: completeness?.complete === false };
+    return anchors.flatMap(({ anchor, distanceM }) => (anchor && (distanceM ?? 0) <= limitM ? [{ anchor, distanceM }] : []));
   };
   const first = await locate(NEAREST);
-  const { hits, isPartial } = first.hits.length > NEAREST ? await locate(LISTED_MAX) : first;
-  const notes = [
-    hits.length > LISTED_MAX && `More anchors are as near as these ${LISTED_MAX}.`,
-    isPartial && "A shard did not answer, so nearer anchors may exist.",
-  ];
-  return { title: `Nearest to ${lat.toFixed(4)}, ${lon.toFixed(4)}`, hits: hits.slice(0, LISTED_MAX), note: notes.filter(Boolean).join(" ") || undefined };
+  const hits = first.length > NEAREST ? await locate(LISTED_MAX) : first;
+  const note = hits.length > LISTED_MAX ? `More anchors are as near as these ${LISTED_MAX}.` : undefined;
+  return { title: `Nearest to ${lat.toFixed(4)}, ${lon.toFixed(4)}`, hits: hits.slice(0, LISTED_MAX), note };
 }
 
 interface Listing {

@@ -111,17 +111,17 @@ export class Viewport {
     // A watch fails when a shard has no quorum. Any replica can still show what it holds.
     const read = { consistency: this.liveness === "interrupted" ? Consistency.LOCAL : Consistency.LINEARIZABLE };
     const [{ filter }, region] = [this, regionOf(this.grid.bounds)];
-    let whyUncounted = "Counting again…";
+    let [whyUncounted, allowPartial] = ["Counting again…", false];
     try {
       const counted = await count(this.account, { region, filter, read, tileZoom: this.grid.zoom }, this.signal);
       if (counted.total === 0 || counted.total > NAMED_MAX) return counted;
     } catch (error) {
       if (codeOf(error) === "resource_exhausted") throw error;
       // A search also works without one of the shards.
-      whyUncounted = explain(error);
+      [whyUncounted, allowPartial] = [explain(error), true];
     }
     const { anchors, truncated, completeness } = await this.account.client(LocateService).locate(
-      { criterion: { case: "region", value: region }, filter, limit: 2 * NAMED_MAX, read }, within(this.signal),
+      { criterion: { case: "region", value: region }, filter, limit: 2 * NAMED_MAX, read, allowPartial }, within(this.signal),
     );
     const markers = anchors.flatMap(({ anchor }) => {
       const position = positionOf(anchor);

@@ -25,7 +25,7 @@ use self::record::AnchorRecord;
 use self::remove::RemoveArgs;
 use self::selection::Selection;
 use self::write::{CreateArgs, PutArgs, UpdateArgs};
-use crate::context::output::{self, counted, tell};
+use crate::context::output::{self, PagedList, counted, tell};
 use crate::context::{ClientArgs, Context};
 
 /// `anchorhold anchor`.
@@ -85,9 +85,9 @@ struct ListArgs {
     /// Order by create_time or update_time instead; 'create_time desc' lists the newest first
     #[arg(long, value_name = "ORDER")]
     order_by: Option<String>,
-    /// Maximum number of anchors to list
-    #[arg(long, default_value_t = 100)]
-    limit: usize,
+    /// Maximum number of anchors to list [default: all]
+    #[arg(long)]
+    limit: Option<usize>,
     /// Read consistency: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
@@ -144,20 +144,24 @@ async fn list(context: &Context, args: ListArgs) -> anyhow::Result<()> {
     let mut request = args.selection.request(args.consistency)?;
     request.order_by = args.order_by.unwrap_or_default();
     let client = context.client().await?;
-    let mut records: Vec<AnchorRecord> = Vec::new();
+    let (mut left, mut printed) =
+        (args.limit.unwrap_or(usize::MAX), PagedList::new(context.output));
     loop {
-        let left = args.limit - records.len();
         request.page_size = u32::try_from(left.clamp(1, 1_000)).unwrap_or(1_000);
         let page = client.list_anchors(request.clone()).await?;
-        records.extend(page.anchors.into_iter().take(left).map(AnchorRecord::from));
+        let records = Vec::from_iter(page.anchors.into_iter().take(left).map(AnchorRecord::from));
+        left -= records.len();
+        if !printed.add(&records, || table(&records))? {
+            return Ok(());
+        }
         request.page_token = page.next_page_token;
-        if request.page_token.is_empty() || args.limit <= records.len() {
+        if request.page_token.is_empty() || left == 0 {
             break;
         }
     }
-    show(context, &records, false)?;
+    printed.finish()?;
     if !request.page_token.is_empty() {
-        tell("there are more; raise --limit, or use `anchorhold export`");
+        tell("there are more; raise --limit, or leave it out");
     }
     Ok(())
 }
@@ -166,13 +170,15 @@ async fn list(context: &Context, args: ListArgs) -> anyhow::Result<()> {
 fn show(context: &Context, records: &[AnchorRecord], is_single: bool) -> anyhow::Result<()> {
     match records {
         [record] if is_single => output::print(context.output, record, || lines(record, None)),
-        records => output::print(context.output, &records, || {
-            let row = |record: &AnchorRecord| {
-                [record.id.clone(), record.position(), record.tags.join(";"), record.title()]
-            };
-            output::table(["ID", "POSITION", "TAGS", "PROPERTIES"], records.iter().map(row))
-        }),
+        records => output::print(context.output, &records, || table(records)),
     }
+}
+
+fn table(records: &[AnchorRecord]) -> String {
+    let row = |record: &AnchorRecord| {
+        [record.id.clone(), record.position(), record.tags.join(";"), record.title()]
+    };
+    output::table(["ID", "POSITION", "TAGS", "PROPERTIES"], records.iter().map(row))
 }
 
 /// One anchor for people.

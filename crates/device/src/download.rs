@@ -130,6 +130,7 @@ impl Download {
                 limit,
                 read: None,
                 require_complete,
+                allow_partial: false,
             })
         };
         let calls = match query.prior.ok_or_else(|| FieldError::missing("prior"))? {

@@ -94,9 +94,9 @@ impl Outcome {
             Self::Unknown
         } else if reason.code() == Code::InvalidArgument
             || AFTER_LOOKUP.contains(&reason)
-            || reason == R::ErasureNotCopied
+            || matches!(reason, R::ErasureNotCopied | R::AccessUnconfirmed)
         {
-            // An invalid request was invalid in every attempt. An erasure without a copy has taken effect.
+            // An invalid request was invalid in every attempt. An unconfirmed change has taken effect.
             Self::Final
         } else {
             Self::NotApplied

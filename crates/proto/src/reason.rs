@@ -249,7 +249,7 @@ reasons! {
     SessionBehind = "SESSION_BEHIND", Unavailable, Retry,
         "The replica has not yet reached what the session has seen.";
     Incomplete = "INCOMPLETE", Unavailable, Retry,
-        "A shard did not answer, and the request asked for a complete answer.";
+        "A shard that the search needs did not answer. With `allow_partial`, it returns what the others found.";
     ShardUnavailable = "SHARD_UNAVAILABLE", Unavailable, Retry,
         "No replica of the shard could be reached. Nothing was written.";
     RegionUnavailable = "REGION_UNAVAILABLE", Unavailable, Retry,
@@ -309,6 +309,10 @@ reasons! {
     ErasureNotCopied = "ERASURE_NOT_COPIED", FailedPrecondition, Reread,
         "The subject is blocked and its anchors are deleted, but a failover may undo that: the paired region \
          that `region` names has not confirmed it. Erase the subject again later, or after the failover.";
+    AccessUnconfirmed = "ACCESS_UNCONFIRMED", FailedPrecondition, Reread,
+        "The revocation, block or erasure is stored, but a node has not confirmed it, and may still accept the \
+         credential. Repeat the call once that node is back or removed, or set `allow_unconfirmed`. Of \
+         RotateApiKey: nothing was changed.";
 }
 
 impl Reason {

@@ -73,6 +73,13 @@ test("a token function that lacks a network is called again until the timeout", 
   await assert.rejects(offline.client.getAnchor("a"), /no token: Failed to fetch/);
 });
 
+test("a search is complete unless it allows a part", async (t) => {
+  const { client, requests } = await scripted(t, [{}, {}]);
+  await client.locate({});
+  await client.locate({ allowPartial: true });
+  assert.deepEqual(requests.map(({ body }) => [!!body.requireComplete, body.allowPartial]), [[true, undefined], [false, true]]);
+});
+
 const NINE = { features: ["format-8", "format-9", "jpeg"] };
 const TEN = { features: ["format-10", "format-9", "jpeg"] };
 
@@ -215,7 +222,7 @@ test("bad arguments are refused before anything is sent", async (t) => {
   await assert.rejects(client.resolver({}).add({ ...frameAt(0), pixels: undefined }), /needs pixels or jpeg/);
   await assert.rejects(client.resolver({}).add({ ...frameAt(0), jpeg: new Uint8Array(9) }), /bytes of a JPEG file/);
   await assert.rejects(client.resolver({}).add({ ...frameAt(0), screenOrientation: 90 }), /must be one of portrait/);
-  await assert.rejects(client.host([{ ...frameAt(0), camera: { ...frameAt(0).camera, distortion: [1] } }], ORIGIN, {}), /4, 5 or 8/);
+  await assert.rejects(client.host([{ ...frameAt(0), camera: { ...frameAt(0).camera, distortion: [1] } }], ORIGIN, { floor: null }), /4, 5 or 8/);
   assert.throws(() => frameFromView({ camera: null }, []), /camera-access/);
   assert.throws(() => shrink(frameAt(0), 0), /positive integer/);
   assert.throws(() => new Client({ endpoints: "ahk_key", token: "k" }), /^TypeError: endpoint 1 must be a URL/);

@@ -144,8 +144,11 @@ async fn a_rotated_key_leaves_two_valid_and_a_revoked_one_stops_on_every_node() 
     let account = cluster.account(0).await.unwrap();
     let admin = cluster.admin(0);
     let rotate = || async {
-        let message =
-            admin_v1::RotateApiKeyRequest { account: account.number, request_id: request_id() };
+        let message = admin_v1::RotateApiKeyRequest {
+            account: account.number,
+            request_id: request_id(),
+            ..Default::default()
+        };
         admin.accounts().rotate_api_key(admin.request(message)).await.unwrap().into_inner()
     };
     let works = |index: usize, key: String| {

@@ -445,6 +445,7 @@ async fn operators_mistakes_are_refused_with_their_reason() {
         account: account.number,
         key_id: "nobody".to_owned(),
         request_id: request_id(),
+        ..Default::default()
     };
     let status = admin.accounts().revoke_api_key(admin.request(no_key)).await.unwrap_err();
     assert_eq!(anchorhold_proto::reason_of(&status), Some(Reason::ApiKeyNotFound));

@@ -169,7 +169,12 @@ async fn check_that_a_cluster_is_judged_without_its_accounts(
     for invariant in [Invariant::OneLeader, Invariant::KeysCoveredOnce, Invariant::ReplicasEqual] {
         assert_eq!(state(&report, invariant), InvariantState::Kept, "{invariant}");
     }
-    let request = admin_v1::RevokeApiKeyRequest { account, key_id, ..Default::default() };
+    let request = admin_v1::RevokeApiKeyRequest {
+        account,
+        key_id,
+        allow_unconfirmed: true,
+        ..Default::default()
+    };
     admin.revoke_api_key(request).await.unwrap();
 }
 

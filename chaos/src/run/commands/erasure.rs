@@ -30,7 +30,8 @@ pub(super) async fn run(owner: &Client, rng: &mut StdRng, longest: Duration) -> 
         let request = v1::SetFeatureMapRequest { id, feature_map: Some(map), ..Default::default() };
         owner.set_feature_map(request).await?;
     }
-    let request = v1::EraseSubjectRequest { subject, ..Default::default() };
+    let request =
+        v1::EraseSubjectRequest { subject, allow_unconfirmed: true, ..Default::default() };
     let begun = Instant::now();
     while !owner.erase_subject(request.clone()).await?.complete {
         ensure!(begun.elapsed() < longest, "the erasure is not complete after {longest:?}");

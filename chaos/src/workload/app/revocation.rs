@@ -80,7 +80,12 @@ impl Revoker {
     ) -> anyhow::Result<()> {
         let Some((key_id, key)) = key else { return Ok(()) };
         let (account, name) = (self.account, format!("the revoked key {key_id}"));
-        let request = admin_v1::RevokeApiKeyRequest { account, key_id, ..Default::default() };
+        let request = admin_v1::RevokeApiKeyRequest {
+            account,
+            key_id,
+            allow_unconfirmed: true,
+            ..Default::default()
+        };
         if admin.revoke_api_key(request).await.is_err() || key.is_empty() {
             return Ok(());
         }
@@ -96,7 +101,8 @@ impl Revoker {
             ..Default::default()
         };
         let Ok(created) = owner.create_token(request).await else { return Ok(()) };
-        let request = v1::EraseSubjectRequest { subject, ..Default::default() };
+        let request =
+            v1::EraseSubjectRequest { subject, allow_unconfirmed: true, ..Default::default() };
         if owner.erase_subject(request).await.is_err() {
             return Ok(());
         }

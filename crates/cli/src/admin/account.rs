@@ -241,7 +241,11 @@ async fn key(context: &Context, admin: &AdminClient, command: KeyCommand) -> any
         }
         KeyCommand::Rotate { account } => {
             let account = number(admin, &account).await?;
-            let request = admin_v1::RotateApiKeyRequest { account, ..Default::default() };
+            let request = admin_v1::RotateApiKeyRequest {
+                account,
+                allow_unconfirmed: true,
+                ..Default::default()
+            };
             let reply = admin.rotate_api_key(request).await?;
             KeyView::made(account, reply.key, reply.api_key, reply.revoked_key_id)?
         }
@@ -250,6 +254,7 @@ async fn key(context: &Context, admin: &AdminClient, command: KeyCommand) -> any
             let request = admin_v1::RevokeApiKeyRequest {
                 account,
                 key_id: key_id.clone(),
+                allow_unconfirmed: true,
                 ..Default::default()
             };
             check_revoked(admin, admin.revoke_api_key(request).await).await?;

@@ -157,8 +157,13 @@ pub(super) async fn run(
             let account = account::number(admin, &account).await?;
             let removed = serde_json::json!({"account": account, "url": url, "audience": audience});
             let told = format!("account {account} does not accept tokens of {url} for {audience}");
-            let request =
-                admin_v1::DeleteIssuerRequest { account, url, audience, ..Default::default() };
+            let request = admin_v1::DeleteIssuerRequest {
+                account,
+                url,
+                audience,
+                allow_unconfirmed: true,
+                ..Default::default()
+            };
             account::check_revoked(admin, admin.delete_issuer(request).await).await?;
             output::tell(&told);
             output::print_data(context.output, &removed)?;

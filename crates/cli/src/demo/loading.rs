@@ -121,7 +121,8 @@ async fn another_key(admin: &AdminClient) -> anyhow::Result<String> {
     let by_name = admin_v1::get_account_request::Account::Name(ACCOUNT.to_owned());
     let request = admin_v1::GetAccountRequest { account: Some(by_name) };
     let account = admin.get_account(request).await?.account.unwrap_or_default().number;
-    let request = admin_v1::RotateApiKeyRequest { account, ..Default::default() };
+    let request =
+        admin_v1::RotateApiKeyRequest { account, allow_unconfirmed: true, ..Default::default() };
     let api_key = admin.rotate_api_key(request).await?.api_key;
     if api_key.is_empty() {
         bail!("the answer that showed the demo's key got lost; start the demo again");

@@ -53,7 +53,10 @@ pub struct LocateArgs {
     /// Read consistency: linearizable, bounded:SECONDS or local
     #[arg(long, default_value = "linearizable", value_parser = ReadLevel::parse)]
     consistency: ReadLevel,
-    /// Fail if a shard does not respond, instead of warning that the result may be incomplete
+    /// If a shard does not respond, print what the others found instead of failing
+    #[arg(long, conflicts_with = "require_complete")]
+    allow_partial: bool,
+    /// Fail if a shard does not respond; the default once an upgrade from 0.8.0 is finalized
     #[arg(long)]
     require_complete: bool,
 }
@@ -150,6 +153,7 @@ impl LocateArgs {
             limit: self.k,
             read: Some(self.consistency.to_wire()),
             require_complete: self.require_complete,
+            allow_partial: self.allow_partial,
         }
     }
 }

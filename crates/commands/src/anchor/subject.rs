@@ -133,7 +133,12 @@ async fn block(
     duration: Duration,
 ) -> anyhow::Result<Option<String>> {
     let duration = Some(duration_to_wire(duration));
-    let request = v1::BlockSubjectRequest { subject, duration, ..Default::default() };
+    let request = v1::BlockSubjectRequest {
+        subject,
+        duration,
+        allow_unconfirmed: true,
+        ..Default::default()
+    };
     let until = client.block_subject(request).await?.expire_time.map(|time| time.to_string());
     tell(
         &until.as_ref().map_or("not blocked".to_owned(), |until| format!("blocked until {until}")),
@@ -186,7 +191,11 @@ async fn erase_and_record(
 ) -> Result<(), ClientError> {
     let mut progress = Progress::new("anchors", erased.removed.matched);
     loop {
-        let request = v1::EraseSubjectRequest { subject: subject.to_owned(), ..Default::default() };
+        let request = v1::EraseSubjectRequest {
+            subject: subject.to_owned(),
+            allow_unconfirmed: true,
+            ..Default::default()
+        };
         let response = client.erase_subject(request).await?;
         erased.blocked_until = response.block_expire_time.map(|time| time.to_string());
         erased.recorded = true;

@@ -27,6 +27,9 @@ pub enum Format {
     Yaml,
 }
 
+/// What a table without rows shows.
+const NO_ROWS: &str = "(none)";
+
 /// Prints a result: `value` for programs, `table` for people.
 ///
 /// # Errors
@@ -93,6 +96,67 @@ pub fn print_more(lines: &str) -> anyhow::Result<bool> {
     }
 }
 
+/// Prints one list page by page, so that its length takes no memory. Each page of a table has its own widths.
+pub struct PagedList {
+    format: Format,
+    /// The last line of the pages so far, which JSON ends with a comma if more follows.
+    last_line: Option<String>,
+}
+
+impl PagedList {
+    /// A list of which nothing is printed yet.
+    pub fn new(format: Format) -> Self {
+        Self { format, last_line: None }
+    }
+
+    /// Prints a page, for people as `table`. False once nobody reads it.
+    ///
+    /// # Errors
+    /// If standard output cannot be written.
+    pub fn add<T: Serialize>(
+        &mut self,
+        items: &[T],
+        table: impl FnOnce() -> String,
+    ) -> anyhow::Result<bool> {
+        if items.is_empty() {
+            return Ok(true);
+        }
+        let mut page = render(self.format, &items, table)?;
+        if self.format == Format::Yaml && page.starts_with('[') {
+            // `render` fell back to JSON, whose brackets cannot continue a list.
+            let item = |item| Ok(format!("- {}", data_line(Format::Json, item)?));
+            page = items.iter().map(item).collect::<anyhow::Result<_>>()?;
+        }
+        let page = page
+            .trim_end()
+            .strip_suffix("\n]")
+            .filter(|_| self.format == Format::Json)
+            .unwrap_or(page.trim_end());
+        let without_head = page.split_once('\n').map_or("", |(_, rest)| rest);
+        let text = match (self.last_line.take(), self.format) {
+            (None, _) => page.to_owned(),
+            (Some(last), Format::Table) => format!("{last}\n{without_head}"),
+            (Some(last), Format::Json) => format!("{last},\n{without_head}"),
+            (Some(last), Format::Yaml) => format!("{last}\n{page}"),
+        };
+        let (lines, last) = text.rsplit_once('\n').unwrap_or(("", &text));
+        self.last_line = Some(last.to_owned());
+        print_more(lines)
+    }
+
+    /// Prints the end of the list.
+    ///
+    /// # Errors
+    /// If standard output cannot be written.
+    pub fn finish(self) -> anyhow::Result<()> {
+        match self.last_line {
+            None => print(self.format, &Vec::<()>::new(), || NO_ROWS.to_owned()),
+            Some(last) if self.format == Format::Json => print_text(&format!("{last}\n]")),
+            Some(last) => print_text(&last),
+        }
+    }
+}
+
 /// Says one line on standard error, where `eprintln!` would panic: a terminal that was closed takes no
 /// words. A line break in it is shown escaped.
 pub fn tell(words: &str) {
@@ -100,6 +164,8 @@ pub fn tell(words: &str) {
 }
 
 /// Checks that all nodes have a revocation, a block or an erasure. `repeat` names what to run otherwise.
+/// Commands set `allow_unconfirmed` and call this, so that they print their result first, and so that they also
+/// fail before an upgrade is finalized.
 ///
 /// # Errors
 /// [`Exit::Unavailable`] if some have not confirmed it.
@@ -186,7 +252,7 @@ pub fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [Stri
         table.add_row(row.map(|cell| escape_controls(&cell).into_owned()));
         is_empty = false;
     }
-    if is_empty { "(none)".to_owned() } else { trimmed(&table.to_string()) }
+    if is_empty { NO_ROWS.to_owned() } else { trimmed(&table.to_string()) }
 }
 
 /// Lines of `name  value`, names padded.

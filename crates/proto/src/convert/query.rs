@@ -125,6 +125,8 @@ pub struct LocateSpec {
     pub read: ReadSpec,
     /// Whether a partial answer is an error.
     pub require_complete: bool,
+    /// Whether the caller accepts one. With neither, the node decides.
+    pub allow_partial: bool,
 }
 
 /// A checked request to list.
@@ -304,12 +306,19 @@ pub fn locate_from_wire(request: v1::LocateRequest) -> Result<LocateSpec, FieldE
             Criterion::Radio(radio_from_wire(radio).within("radio")?)
         }
     };
+    if request.allow_partial && request.require_complete {
+        return Err(FieldError::invalid(
+            "allow_partial",
+            "must not be set with `require_complete`",
+        ));
+    }
     Ok(LocateSpec {
         criterion,
         filter: FilterSpec::from_wire(request.filter).within("filter")?,
         limit: limits::page_size(request.limit) as usize,
         read: read_from_wire(request.read).within("read")?,
         require_complete: request.require_complete,
+        allow_partial: request.allow_partial,
     })
 }
 

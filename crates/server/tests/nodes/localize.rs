@@ -362,8 +362,8 @@ async fn the_filter_by_map_finds_a_place_behind_many_notes() {
                 criterion,
                 filter,
                 limit: 2,
-                read: None,
                 require_complete: true,
+                ..Default::default()
             };
             let response = cluster.locates(node, key).locate(request).await.unwrap().into_inner();
             let found = response.anchors.into_iter().map(|it| it.anchor.unwrap().id);

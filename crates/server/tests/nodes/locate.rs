@@ -1,10 +1,11 @@
 use anchorhold_geometry::{Ecef, GeoPoint};
-use anchorhold_proto::v1;
+use anchorhold_proto::{Reason, v1};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::cluster::{Cluster, eventually, geo, request_id};
 use crate::healing::{spoil, write};
+use crate::hosting::assert_refused;
 
 const SEED: u64 = 20_261_123;
 
@@ -240,7 +241,8 @@ async fn keys_whose_shard_is_not_known_are_told_and_not_taken_for_empty() {
         let (found, whole) = eventually("the routes stay as they were made", || async {
             let others = known.values().filter(|shard| !shard.range.contains(owner)).cloned();
             core.routes.set_catalog(others, &std::collections::BTreeSet::new());
-            let found = cluster.locates(0, &key).locate(near(at, 3)).await.unwrap().into_inner();
+            let partial = v1::LocateRequest { allow_partial: true, ..near(at, 3) };
+            let found = cluster.locates(0, &key).locate(partial).await.unwrap().into_inner();
             let whole = v1::LocateRequest { require_complete: true, ..near(at, 3) };
             let whole = cluster.locates(0, &key).locate(whole).await;
             core.routes.table().of_key(owner).is_none().then_some((found, whole))
@@ -302,6 +304,7 @@ async fn a_region_is_searched_behind_a_shard_that_does_not_answer() {
     let request = v1::LocateRequest {
         criterion: Some(v1::locate_request::Criterion::Region(region)),
         limit: 1_000,
+        allow_partial: true,
         ..Default::default()
     };
     let found = eventually("the other three shards answer", || async {
@@ -312,5 +315,39 @@ async fn a_region_is_searched_behind_a_shard_that_does_not_answer() {
     let unanswered = &found.completeness.unwrap().unanswered;
     assert_eq!(unanswered[0].shard_id, silent.0);
     assert_eq!(found.anchors.len() as u64 + held, ids.len() as u64);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn once_finalized_a_search_that_needs_a_lost_shard_fails_unless_it_allows_a_part() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.unfinalize().await;
+    let key = cluster.account("one", 4).await;
+    let places = [[48.1, 11.5, 0.0], [-33.0, 151.0, 0.0], [40.0, -74.0, 0.0], [1.0, 1.0, 0.0]];
+    let (anchors, _) = load(&cluster, &key, &places).await;
+    let lost = anchors[2].0.parse::<anchorhold_model::AnchorId>().unwrap().key();
+    // Whether the answer is complete. A change of the catalog restores the routes: then it is tried again.
+    let search = async |request: v1::LocateRequest| {
+        let core = crate::splitting::core(&cluster, 0);
+        eventually("the shard stays lost", || async {
+            let known = core.catalog().shards.clone();
+            let others = known.values().filter(|shard| !shard.range.contains(lost)).cloned();
+            core.routes.set_catalog(others, &std::collections::BTreeSet::new());
+            let found = cluster.locates(0, &key).locate(request.clone()).await;
+            let complete = found.map(|it| it.into_inner().completeness.unwrap().complete);
+            core.routes.table().of_key(lost).is_none().then_some(complete)
+        })
+        .await
+    };
+    let at_lost = near(places[2], 1);
+    assert!(!search(at_lost.clone()).await.unwrap());
+
+    crate::token_defaults::finalize(&cluster).await;
+    assert_refused(search(at_lost.clone()).await, Reason::Incomplete, "allow_partial");
+    assert!(search(near(places[0], 1)).await.unwrap());
+    let partial = v1::LocateRequest { allow_partial: true, ..at_lost };
+    assert!(!search(partial.clone()).await.unwrap());
+    let both = v1::LocateRequest { require_complete: true, ..partial };
+    assert_refused(search(both).await, Reason::FieldInvalid, "require_complete");
     cluster.stop_all().await;
 }

@@ -32,7 +32,11 @@ async fn change(cluster: &Cluster, shard: ShardId, change: MemberChange) {
 }
 
 async fn erase(cluster: &Cluster, key: &str) -> Result<(), Reason> {
-    let request = v1::EraseSubjectRequest { subject: "ann".to_owned(), ..Default::default() };
+    let request = v1::EraseSubjectRequest {
+        subject: "ann".to_owned(),
+        allow_unconfirmed: true,
+        ..Default::default()
+    };
     let erased = TokenServiceClient::new(cluster.authorized(0, key)).erase_subject(request).await;
     erased.map(|response| assert!(response.into_inner().complete)).map_err(reason)
 }

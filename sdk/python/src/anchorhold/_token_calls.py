@@ -69,20 +69,30 @@ class TokenCalls:
         )
         return Token(reply.token, _wire.read_time(reply.expire_time))
 
-    def block_subject(self, subject: str, duration: float | timedelta = 86_400) -> None:
-        """Refuses a subject's tokens for `duration` seconds. Needs an owner's API key."""
-        self._block(subject, _check.duration("duration", duration))
+    def block_subject(
+        self, subject: str, duration: float | timedelta = 86_400, *, allow_unconfirmed: bool = False
+    ) -> None:
+        """Refuses a subject's tokens for `duration` seconds. Needs an owner's API key.
+
+        If a node does not confirm the block, it is stored, and the call fails with the reason
+        ACCESS_UNCONFIRMED unless `allow_unconfirmed` is set.
+        """
+        self._block(subject, _check.duration("duration", duration), allow_unconfirmed)
 
     def unblock_subject(self, subject: str) -> None:
         """Lifts a subject's block, if it has one."""
-        self._block(subject, timedelta())
+        self._block(subject, timedelta(), allow_unconfirmed=False)
 
-    def erase_subject(self, subject: str) -> int:
+    def erase_subject(self, subject: str, *, allow_unconfirmed: bool = False) -> int:
         """Blocks a subject, and deletes its anchors so that no restore brings them back.
 
-        Returns how many it deleted. Needs an owner's API key.
+        Returns how many it deleted. Needs an owner's API key. `allow_unconfirmed` is as for
+        `block_subject`.
         """
-        request = token_service_pb2.EraseSubjectRequest(subject=_check.text("subject", subject))
+        request = token_service_pb2.EraseSubjectRequest(
+            subject=_check.text("subject", subject),
+            allow_unconfirmed=_check.instance("allow_unconfirmed", allow_unconfirmed, bool),
+        )
         removed = 0
         while True:
             reply = Call(self._calls.transport).unary(
@@ -92,9 +102,11 @@ class TokenCalls:
             if reply.complete:
                 return removed
 
-    def _block(self, subject: str, duration: timedelta) -> None:
+    def _block(self, subject: str, duration: timedelta, allow_unconfirmed: bool) -> None:
         request = token_service_pb2.BlockSubjectRequest(
-            subject=_check.text("subject", subject), request_id=_check.request_id(None)
+            subject=_check.text("subject", subject),
+            request_id=_check.request_id(None),
+            allow_unconfirmed=_check.instance("allow_unconfirmed", allow_unconfirmed, bool),
         )
         request.duration.FromTimedelta(duration)
         Call(self._calls.transport, request.request_id).unary(

@@ -213,3 +213,35 @@ async fn a_site_is_copied_to_another_account_with_its_links() {
     assert_eq!(text(copy)[8..], text(&room["id"])[8..]);
     assert_eq!(production.json(&["anchor", "count", "--linked-to", text(copy)])["anchors"], 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_has_all_anchors_unless_it_has_a_limit() {
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let shell = Shell::new(&cluster, &cluster.account(2).await.unwrap());
+    let file = directory.path().join("anchors.csv").display().to_string();
+    let rows = String::from_iter((0..1_100).map(|n| format!("1,{},n{n}\n", n % 170 + 1)));
+    std::fs::write(&file, format!("lat,lon,name\n{rows}")).unwrap();
+    shell.json(&["import", &file]);
+    assert_eq!(list(&shell.json(&["anchor", "list"])).len(), 1_100);
+    assert_eq!(list(&shell.json(&["anchor", "list", "--limit=1001"])).len(), 1_001);
+    let printed =
+        |format| String::from_utf8(shell.run(&["anchor", "list", format]).stdout).unwrap();
+    assert_eq!(printed("-otable").lines().count(), 1 + 1_100);
+    assert_eq!(printed("-oyaml").lines().filter(|line| line.starts_with("- ")).count(), 1_100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_update_from_a_file_clears_an_orientation_only_by_an_empty_cell() {
+    let (cluster, directory) = (shared().await, tempfile::tempdir().unwrap());
+    let shell = Shell::new(&cluster, &cluster.account(1).await.unwrap());
+    let file = directory.path().join("anchors.csv").display().to_string();
+    let imported = |rows: &str| {
+        std::fs::write(&file, rows).unwrap();
+        shell.json(&["import", &file, "--column=alias=alias", "--update"]);
+        shell.json(&["anchor", "get", "alias:door"])["orientation"].clone()
+    };
+    let turned = json!([1.0, 0.0, 0.0, 0.0]);
+    assert_eq!(imported("alias,lat,lon,orientation\ndoor,1,2,\"[1,0,0,0]\"\n"), turned);
+    assert_eq!(imported("alias,lat,lon\ndoor,1.0001,2\n"), turned);
+    assert_ne!(imported("alias,lat,lon,orientation\ndoor,1,2,\n"), turned);
+}

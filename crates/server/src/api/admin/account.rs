@@ -21,7 +21,9 @@ use anchorhold_proto::limits::{ACCOUNT_SHARDS_MAX, page_size};
 use anchorhold_proto::{Failure, FieldError, PageToken, QueryHash, Reason};
 use tonic::{Request, Response, Status};
 
-use super::catalog::{propose, shown, unexpected};
+use super::catalog::{
+    confirm_revocation, needs_confirmation, propose, require_confirmed, shown, unexpected,
+};
 use super::{account_deletion, issuer, quota, region};
 use crate::api::middleware::audit_target::{self, copy};
 use crate::api::middleware::service::service;
@@ -268,6 +270,15 @@ async fn rotate_key(
 ) -> Result<wire::RotateApiKeyResponse, Failure> {
     let request_id = call.request_id(request_id_from_wire(&request.request_id)?);
     let account = AccountNumber(request.account);
+    // An error after the rotation would lose the new secret, so the nodes are asked before it.
+    if needs_confirmation(&call, request.allow_unconfirmed) {
+        call.core.catch_up_with_catalog(&call.deadline).await?;
+        let catalog = call.core.catalog();
+        let revokes = catalog.accounts.get(&account).is_some_and(|it| 1 < it.keys.len());
+        if revokes && added_before(&catalog, request_id, account).is_none() {
+            require_confirmed(&call, "nothing was changed, because the account's keys are").await?;
+        }
+    }
     let rotate = |key| CatalogCommand::RotateKey { request_id, account, key };
     let KeyAdded { key, api_key, revoked_key_id } =
         add_key(&call, request_id, account, rotate).await?;
@@ -337,7 +348,8 @@ async fn revoke_key(
     let request_id = call.request_id(request_id_from_wire(&request.request_id)?);
     let account = AccountNumber(request.account);
     let command = CatalogCommand::RevokeKey { request_id, account, key_id: request.key_id };
-    propose(&call, command).await?;
+    let revoked = propose(&call, command).await.map(drop);
+    confirm_revocation(&call, revoked, request.allow_unconfirmed).await?;
     Ok(wire::RevokeApiKeyResponse {})
 }
 

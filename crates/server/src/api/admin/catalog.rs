@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::ProposeError;
+use anchorhold_consensus::{FORMAT_10, ProposeError};
 use anchorhold_model::catalog::{
     CatalogCommand, CatalogOutcome, CatalogRejection, CatalogState, NodeState,
 };
@@ -105,6 +105,48 @@ pub(crate) async fn applied_everywhere(call: &Call) {
     // Not in time is no failure: the change is made, and the other nodes follow.
     let timeout = APPLIED_TIMEOUT.min(call.deadline.remaining());
     drop(tokio::time::timeout(timeout, unconfirmed_nodes(call)).await);
+}
+
+/// Whether a call that takes access away fails unless every node confirms that.
+pub(crate) fn needs_confirmation(call: &Call, allow_unconfirmed: bool) -> bool {
+    !allow_unconfirmed && call.core.host.protocol().has_format(FORMAT_10)
+}
+
+/// Waits until every node has applied what the catalog has committed by now. `state` begins the message if
+/// one has not, and says what the call has changed.
+pub(crate) async fn require_confirmed(call: &Call, state: &str) -> Result<(), Failure> {
+    // The caller must get this error, and not one of its deadline, which says that nothing was written.
+    let timeout = call.deadline.remaining() * 3 / 4;
+    let nodes = match tokio::time::timeout(timeout, unconfirmed_nodes(call)).await {
+        Ok(Ok(nodes)) if nodes.is_empty() => return Ok(()),
+        Ok(Ok(nodes)) => Vec::from_iter(nodes.iter().map(NodeId::to_string)).join(", "),
+        Ok(Err(_)) | Err(_) => "every node in time".to_owned(),
+    };
+    let message = format!(
+        "{state} not confirmed by {nodes}, and a node that is cut off accepts the credential until \
+         it is back: repeat the call once all nodes are back or removed, or set `allow_unconfirmed`"
+    );
+    Err(Failure::new(Reason::AccessUnconfirmed, message))
+}
+
+/// The result of a revocation. One that finds nothing may repeat an unconfirmed one, so it fails as that did
+/// until all nodes have confirmed.
+pub(super) async fn confirm_revocation(
+    call: &Call,
+    revoked: Result<(), Failure>,
+    allow_unconfirmed: bool,
+) -> Result<(), Failure> {
+    let state = match revoked.as_ref().map_err(|failure| failure.reason) {
+        Ok(()) => "the revocation is stored, but",
+        Err(Reason::ApiKeyNotFound | Reason::IssuerNotFound) => {
+            "the account has no such key or issuer, but its revocation is"
+        }
+        Err(_) => return revoked,
+    };
+    if needs_confirmation(call, allow_unconfirmed) {
+        require_confirmed(call, state).await?;
+    }
+    revoked
 }
 
 /// `TokenService.ConfirmAccess`.

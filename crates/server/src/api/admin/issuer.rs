@@ -192,7 +192,8 @@ pub(super) async fn delete(
     check_length("url", &request.url, TEXT_BYTES_MAX)?;
     check_length("audience", &request.audience, TEXT_BYTES_MAX)?;
     let change = AccessChange::DeleteIssuer { url: request.url, audience: request.audience };
-    propose(&call, request.account, &request.request_id, change).await?;
+    let revoked = propose(&call, request.account, &request.request_id, change).await;
+    catalog::confirm_revocation(&call, revoked, request.allow_unconfirmed).await?;
     Ok(wire::DeleteIssuerResponse {})
 }
 

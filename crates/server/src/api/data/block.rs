@@ -14,7 +14,9 @@ use anchorhold_proto::convert::{request_id_from_wire, time_to_wire};
 use anchorhold_proto::text::{array_from_hex, to_hex};
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 
-use crate::api::admin::catalog::{applied_everywhere, propose};
+use crate::api::admin::catalog::{
+    applied_everywhere, needs_confirmation, propose, require_confirmed,
+};
 use crate::api::middleware::Call;
 use crate::shard::millis;
 use crate::token::SUBJECT_BYTES_MAX;
@@ -36,7 +38,14 @@ pub(super) async fn block_subject(
     call: Call,
     request: v1::BlockSubjectRequest,
 ) -> Result<v1::BlockSubjectResponse, Failure> {
-    block(&call, request).await
+    let needs_confirmation = needs_confirmation(&call, request.allow_unconfirmed);
+    let response = block(&call, request).await?;
+    if needs_confirmation && response.expire_time.is_some() {
+        require_confirmed(&call, "the block is stored, but").await?;
+    } else {
+        applied_everywhere(&call).await;
+    }
+    Ok(response)
 }
 
 async fn block(
@@ -62,16 +71,15 @@ async fn block(
     }
     let change = AccessChange::Block { subject, duration_ms };
     propose(call, CatalogCommand::ChangeAccess { request_id, account, change }).await?;
-    confirmed_block(call, subject).await
+    stored_block(call, subject).await
 }
 
-/// A subject's block, after a wait for the nodes to apply it.
-async fn confirmed_block(
+/// A subject's block, once this node has applied it.
+async fn stored_block(
     call: &Call,
     subject: SubjectHash,
 ) -> Result<v1::BlockSubjectResponse, Failure> {
     call.core.catch_up_with_catalog(&call.deadline).await?;
-    applied_everywhere(call).await;
     let end = call.core.catalog().blocks.get(&(call.account()?, subject)).copied();
     Ok(v1::BlockSubjectResponse { expire_time: end.map(time_to_wire) })
 }
@@ -101,7 +109,7 @@ pub(super) async fn block_erased(
     ] {
         propose(call, CatalogCommand::ChangeAccess { request_id: None, account, change }).await?;
     }
-    confirmed_block(call, subject).await
+    stored_block(call, subject).await
 }
 
 pub(super) async fn list_subjects(

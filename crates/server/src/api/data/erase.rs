@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! keep an earlier erasure ─▶ block ─▶ record the erasure ─▶ delete in every shard
-//!   ─▶ move the record past the shards' clocks ─▶ wait for the paired region
+//!   ─▶ move the record past the shards' clocks ─▶ wait for the paired region and the nodes
 //! ```
 //!
 //! The record comes first, so that no deleted anchor can be restored after a failure. Anchors are dated by
@@ -25,7 +25,9 @@ use futures::{StreamExt as _, stream};
 use self::copy::ErasedShard;
 use super::anchor::lost;
 use super::block::{DURATION_DEFAULT, block_erased, checked_hash};
-use crate::api::admin::catalog::{applied_everywhere, propose};
+use crate::api::admin::catalog::{
+    applied_everywhere, needs_confirmation, propose, require_confirmed,
+};
 use crate::api::middleware::Call;
 use crate::api::middleware::audit_delete::Deletes;
 use crate::coordinator::RoutedWrite;
@@ -50,6 +52,7 @@ pub(super) async fn erase_subject(
     let until = call.core.deadline(call.deadline.remaining() / 2);
     keep_earlier_erasure(&call, &request.subject).await?;
     let block_expire_time = block_erased(&call, &request.subject).await?.expire_time;
+    applied_everywhere(&call).await;
     record(&call, subject, Erasure { time: call.core.host.common_wall(), is_forgotten: false })
         .await?;
 
@@ -65,14 +68,29 @@ pub(super) async fn erase_subject(
     if complete {
         let time = times.into_iter().max().unwrap_or_default();
         record(&call, subject, Erasure { time, is_forgotten: false }).await?;
-        match copy::wait(&call, &erased).await {
-            Ok(()) => applied_everywhere(&call).await,
+        match confirm(&call, &erased, request.allow_unconfirmed).await {
+            Ok(()) => {}
             // An error cannot carry the count, so it is left to the next call.
             Err(_) if anchors_removed != 0 => complete = false,
             Err(failure) => return Err(failure),
         }
     }
     Ok(v1::EraseSubjectResponse { anchors_removed, complete, block_expire_time })
+}
+
+/// Waits until the paired region has the deletes, and the nodes have the block and the record.
+async fn confirm(
+    call: &Call,
+    erased: &[ErasedShard],
+    allow_unconfirmed: bool,
+) -> Result<(), Failure> {
+    copy::wait(call, erased).await?;
+    if needs_confirmation(call, allow_unconfirmed) {
+        return require_confirmed(call, "the anchors are deleted, but the subject's block is")
+            .await;
+    }
+    applied_everywhere(call).await;
+    Ok(())
 }
 
 /// Keeps the subject's last erasure in a record of its own if this call begins a new one, so that forgetting

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardId, cover};
 use anchorhold_proto::convert::{
     Criterion, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, anchor_into_wire,
@@ -73,6 +74,7 @@ pub(super) async fn locate(
     replaced.resolve(&call, named, &spec.read).await?;
     call.confine("filter", &mut spec.filter)?;
     let (require_complete, demanded) = (spec.require_complete, spec.read.session.clone());
+    let allows_partial = spec.allow_partial || !call.core.host.protocol().has_format(FORMAT_10);
     let mut located = match spec.criterion.clone() {
         Criterion::Ids(ids) => by_ids(&call, account, ids, &spec).await?,
         Criterion::Near(near) => {
@@ -94,8 +96,11 @@ pub(super) async fn locate(
     if let Some(first) = located.unanswered.first() {
         // With no answer at all there is nothing to be incomplete.
         let nothing = located.contributions.iter().next().is_none();
-        if require_complete || nothing {
-            return Err(incomplete(first, require_complete));
+        if nothing && !require_complete {
+            return Err(first.failure.clone());
+        }
+        if require_complete || !allows_partial {
+            return Err(incomplete(first));
         }
     }
     call.check_unread()?;
@@ -267,11 +272,12 @@ async fn by_radio(
     })
 }
 
-fn incomplete(first: &Unanswered, require_complete: bool) -> Failure {
-    if !require_complete {
-        return first.failure.clone();
-    }
-    let message = format!("shard {} did not answer: {}", first.shard, first.failure.message);
+fn incomplete(first: &Unanswered) -> Failure {
+    let message = format!(
+        "shard {} did not answer: {}; set `allow_partial` (--allow-partial) if a part of the answer \
+         is enough",
+        first.shard, first.failure.message
+    );
     Failure::new(Reason::Incomplete, message)
 }
 

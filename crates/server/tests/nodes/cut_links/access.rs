@@ -92,13 +92,18 @@ impl Scene {
             account: who.account,
             key_id: who.key_id,
             request_id: crate::cluster::request_id(1),
+            allow_unconfirmed: true,
         };
         eventually("the key is revoked", || async {
             self.cluster.accounts(node).revoke_api_key(revoke.clone()).await.ok()
         })
         .await;
         eventually("the user is erased", || async {
-            let erase = v1::EraseSubjectRequest { subject: "ann".to_owned(), ..Default::default() };
+            let erase = v1::EraseSubjectRequest {
+                subject: "ann".to_owned(),
+                allow_unconfirmed: true,
+                ..Default::default()
+            };
             let mut tokens = TokenServiceClient::new(self.cluster.authorized(node, &self.owner));
             tokens.erase_subject(erase).await.ok()
         })
