@@ -91,7 +91,9 @@ class PhoneCost(unittest.TestCase):
                 return results[0]
 
             def host(frames):
-                return client.host(frames, arkit_floor.placed(), place, axes="opengl").anchor
+                return client.host(
+                    frames, arkit_floor.placed(), place, floor=None, axes="opengl"
+                ).anchor
 
             def resolve(frame):
                 return ah.Resolver(client, anchors=[anchor], axes="opengl").add(frame)
@@ -105,13 +107,15 @@ class PhoneCost(unittest.TestCase):
                 scans = list(lounge_scans(Path(WALK, "lounge")))
                 counts = sorted(len(frames) for frames, _ in scans)
                 name = f"host {counts[0]} to {counts[-1]} frames, with surroundings"
-                measure(name, lambda scan: client.host(*scan, place), scans)
+                measure(name, lambda scan: client.host(*scan, place, floor=None), scans)
             resolve(later[0])
             measure("resolve, 320 pixels", resolve, later)
             measure("resolve, 640 pixels", localize, later)
 
             wall = frames(first_wall(degrees) for degrees in (-15, 0, 15))
-            other = client.host(wall, ANCHOR, ah.LocalPose(5, 0, 0), axes="opengl").anchor
+            other = client.host(
+                wall, ANCHOR, ah.LocalPose(5, 0, 0), floor=None, axes="opengl"
+            ).anchor
             copies = [ah.NewAnchor(other.pose)] * (MAPS - 1)
             stored = client.get_feature_map(other)
             for copy in client.create_anchors(copies):

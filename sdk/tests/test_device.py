@@ -36,7 +36,7 @@ from PIL import Image
 from proxy import Proxy
 from test_frames import Shot, frame, numbers, wall_shot
 from test_phone import NOTE, SPACES, Phone, jpeg_frame, until
-from test_walk import JUMP, Walker, check_evidence, elsewhere, first_wall, second_wall
+from test_walk import JUMP, Walker, check_evidence, check_floors, elsewhere, first_wall, second_wall
 
 import anchorhold as ah
 import cluster
@@ -122,6 +122,13 @@ class Devices(WithDevices):
             # As after a start, nobody calls `check`.
             self.open(driver, "local", folder)
             until(lambda: not self.maps_in(folder) and not driver("held"))
+
+        self.each(case)
+
+    def test_local_draws_only_the_floor_that_the_user_names(self) -> None:
+        def case(driver: Driver) -> None:
+            self.open(driver, "local")
+            check_floors(self, driver, has_device=True)
 
         self.each(case)
 
@@ -580,7 +587,9 @@ class RealPhotos(unittest.TestCase):
             frame_of = partial(self.frame, folder, down, visits["frames"])
             for it in (it for it in visits["anchors"] if cluster.IS_LONG or it["name"] == short):
                 frames, truth = map(frame_of, it["host"]), it["position"]
-                anchor = self.client.host(frames, rigid(truth), ah.LocalPose(8, 0, 0)).anchor
+                anchor = self.client.host(
+                    frames, rigid(truth), ah.LocalPose(8, 0, 0), floor=None
+                ).anchor
                 self.device.download(anchors=[anchor])
                 for group, names in it["queries"].items():
                     is_elsewhere = group == "away" and folder.name == "roads"

@@ -321,6 +321,15 @@ class Sample(unittest.TestCase):
                 arkit_floor.check(poses)
                 self.assertEqual(self.phone("look")["logged"], [])
 
+    def test_the_user_is_asked_for_the_floor_of_an_anchor_that_has_one(self) -> None:
+        self.capture_wall()
+        self.phone("resolve", id=self.phone("host", floor="3"))
+        self.update(wall_shot(harness.RESOLVING, 8))
+        self.assertIsNone(self.marker())
+        self.assertEqual(self.phone("status")["hint"], "Which floor are you on?")
+        self.phone("set_floor", floor="3")
+        self.check_wall()
+
     def test_the_xr_origin_may_be_moved_tilted_and_scaled(self):
         self.move_origin(rigid((4, -2, 9), ("y", 70), ("x", 30)), 10)
         self.host_wall_and_start_resolving()

@@ -2,7 +2,8 @@
 
 The drivers' commands, beside those of test_phone.py: `spacePose(space)`; `createAt(space, placed)`,
 which creates an anchor with the resolver's pose for that place; and `extendMap(id, frames,
-placed)`, which returns the landmarks that were added.
+placed)`, which returns the landmarks that were added. `hostFrames` takes a `floor`, and
+`setFloor(floor)` returns the resolver's floor and the ids that it draws.
 """
 
 import functools
@@ -17,7 +18,7 @@ from harness import ANCHOR, RESOLVING, Driver, rigid
 from PIL import Image
 from proxy import Proxy
 from test_frames import Shot, enlarged, frame, numbers, wall_shot
-from test_phone import SPACES, Phone, pose_of
+from test_phone import NOTE, SPACES, Phone, pose_of
 
 import anchorhold as ah
 from cluster import IS_LONG, WALK
@@ -71,6 +72,35 @@ def check_evidence(test: unittest.TestCase, driver: Driver, id: str) -> None:
     test.assertIn(together["hint"], ["move_closer", "move_sideways"])
     walker.see(first_wall(8))
     test.assertEqual((walker.state["hint"], walker.state["progress"]), ("done", 1))
+
+
+def check_floors(test: Phone, driver: Driver, has_device: bool = False) -> None:
+    """One wall on two floors. The user answers on the lower one, and climbs to the upper one."""
+    space = next(SPACES)
+    below = test.host_wall(driver, space, floor=" B1")
+    test.assertEqual(list(test.client.get_anchor(below).tags), ["floor:b1"])
+    above = test.client.create_anchor(ah.LocalPose(space, 0, 0), tags=["Floor:4"]).id
+    test.client.set_feature_map(above, test.client.get_feature_map(below))
+    placed = {"otherPose": numbers(driver, ANCHOR), "placed": numbers(driver, NOTE)}
+    note = driver("note", space=space, other=below, **placed)
+    if has_device:
+        driver("download", space=space)
+    walker, shot = Walker(driver, ticks_a_second=1, space=space), wall_shot(np.eye(4), 8)
+
+    def see() -> list[object]:
+        walker.see(shot)
+        return [walker.state["hint"], *walker.state["anchors"], *walker.state["linked"]]
+
+    test.assertEqual(see(), ["choose_floor"])
+    test.assertEqual(driver("setFloor", floor="B1"), ["b1", [below, note]])
+    test.assertEqual(see(), ["done", below, note])
+    walker.tracking = rigid((0, 3, 0)) @ walker.tracking
+    test.assertEqual(see(), ["choose_floor"])
+    test.assertEqual(driver("setFloor", floor="4"), ["4", [above]])
+    test.assertEqual(see(), ["done", above])
+    test.assertLess(walker.error_m(above, ANCHOR), 0.03)
+    test.assertEqual(driver("setFloor", floor="9"), ["9", []])
+    test.assertEqual(see(), ["look_around"])
 
 
 class Walker:
@@ -200,6 +230,9 @@ class Walks(Phone):
     def test_evidence_adds_up_over_frames_and_gives_a_hint(self) -> None:
         (id,) = self.anchors(next(SPACES), self.first)
         self.each(lambda driver: check_evidence(self, driver, id))
+
+    def test_only_the_floor_that_the_user_names_is_drawn(self) -> None:
+        self.each(lambda driver: check_floors(self, driver))
 
     def test_a_loop_over_a_recording_finds_an_anchor_that_two_frames_show(self) -> None:
         ids = self.anchors(next(SPACES), self.first)

@@ -119,20 +119,25 @@ namespace Anchorhold
         /// Progress is then the share of the device's work that is done. The device then holds the map, unless the mode is Keypoints.
         /// </summary>
         public async Task<Hosted> HostAsync(
-            IEnumerable<Frame> frames, UnityPose at, Anchor anchor, string? requestId = null, IProgress<double>? progress = null, CancellationToken cancel = default)
+            IEnumerable<Frame> frames, UnityPose at, Anchor anchor, Floor floor, string? requestId = null, IProgress<double>? progress = null,
+            CancellationToken cancel = default)
         {
-            var (clears, copy) = (status.Clears, Json.Copy(anchor));
+            var (clears, copy) = (status.Clears, Floor.Tagged(anchor, floor));
             if (Mode != DeviceMode.Follow)
             {
                 var built = await BuildMapAsync(frames, at, progress, cancel).ConfigureAwait(false);
                 built.RequestId = requestId ?? built.RequestId;
                 return await SendAsync(built, copy, clears, cancel).ConfigureAwait(false);
             }
-            var hosted = await client.HostAsync(frames, at, copy, new HostOptions { RequestId = requestId }, cancel).ConfigureAwait(false);
+            var hosted = await client.HostAsync(frames, at, copy, floor, new HostOptions { RequestId = requestId }, cancel).ConfigureAwait(false);
             var query = new LocalizeRequest { Anchors = new() { Ids = { hosted.Anchor.Id } } };
             await Task.WhenAny(Quietly(RunAsync(Json.Tree(query), clears, null, CancellationToken.None)), Task.Delay(FetchWaitMs, cancel)).ConfigureAwait(false);
             return hosted;
         }
+
+        /// <summary>Makes the compiler say how to give the floor.</summary>
+        [Obsolete(Floor.Needed, error: true)]
+        public Task<Hosted> HostAsync(IEnumerable<Frame> frames, UnityPose at, Anchor anchor, params object?[] rest) => throw new ArgumentException(Floor.Needed);
 
         /// <summary>Builds a map for <see cref="HostMapAsync"/>. It needs no network, in any mode.</summary>
         public async Task<BuiltMap> BuildMapAsync(IEnumerable<Frame> frames, UnityPose at, IProgress<double>? progress = null, CancellationToken cancel = default)
@@ -143,10 +148,10 @@ namespace Anchorhold
         }
 
         /// <summary>Creates the anchor with a built map, at the pose of <see cref="BuiltMap.Anchor"/> if that is set. Repeat it until it succeeds: that creates one anchor.</summary>
-        public async Task<Hosted> HostMapAsync(BuiltMap built, Anchor anchor, CancellationToken cancel = default)
+        public async Task<Hosted> HostMapAsync(BuiltMap built, Anchor anchor, Floor floor, CancellationToken cancel = default)
         {
             var earlier = (built.AnchorRequestId ?? built.RequestId) == built.RequestId ? built.Anchor : null;
-            var sent = Json.Copy(anchor);
+            var sent = Floor.Tagged(anchor, floor);
             if (earlier != null) (sent.Pose, sent.Accuracy) = (earlier.Pose, earlier.Accuracy);
             (built.Anchor, built.AnchorRequestId) = (earlier ?? sent, built.RequestId);
             try
@@ -160,6 +165,10 @@ namespace Anchorhold
                 throw;
             }
         }
+
+        /// <summary>Makes the compiler say how to give the floor.</summary>
+        [Obsolete(Floor.Needed, error: true)]
+        public Task<Hosted> HostMapAsync(BuiltMap built, Anchor anchor, CancellationToken cancel = default) => throw new ArgumentException(Floor.Needed);
 
         /// <summary>As the client's ExtendMapAsync. Unless the mode is Follow, the map is downloaded and extended here.</summary>
         public async Task<Hosted> ExtendMapAsync(

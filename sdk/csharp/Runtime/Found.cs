@@ -1,4 +1,5 @@
 // What a resolver has found. Linked anchors are placed from their links, so they move with their neighbor.
+// An anchor whose floor is not named yet has a track like any other, but is not shown and places nothing.
 #nullable enable
 using System;
 using System.Collections.Generic;
@@ -52,17 +53,55 @@ namespace Anchorhold
         // Anchors: the freshest first, and of those the nearest.
         private IReadOnlyList<Resolved> ranked = Array.Empty<Resolved>();
         private long frames;
+        // Whether a track's anchor has a floor.
+        private bool hasFloors;
 
+        public Found(FloorState floor) => Floor = floor;
+
+        public FloorState Floor { get; }
+        /// <summary>Whether a pose waits for the user's floor.</summary>
+        public bool NeedsFloor { get; private set; }
         /// <summary>Only under the resolver's lock.</summary>
         public Dictionary<string, Track> Tracks { get; } = new();
         public IReadOnlyList<Resolved> Anchors { get; private set; } = Array.Empty<Resolved>();
         public IReadOnlyList<Linked> Linked { get; private set; } = Array.Empty<Linked>();
 
-        public UnityPose? PoseOf(Anchor anchor) => Anchors.FirstOrDefault(it => it.Anchor.Id == anchor.Id)?.Pose ?? Place(anchor)?.Pose;
+        public UnityPose? PoseOf(Anchor anchor) => Anchors.FirstOrDefault(it => it.Anchor.Id == anchor.Id)?.Pose ?? Place(anchor, ranked)?.Pose;
 
         public UnityPose? SpacePose(uint space) => ranked.FirstOrDefault(it => it.Anchor.Pose?.Local?.Space == space) is { } via
             ? Linking.Compose(via.Pose, Linking.Inverse(Linking.InSpace(via.Anchor.Pose!.Local!)))
             : (UnityPose?)null;
+
+        /// <summary>Whether a pose is trusted, or would be on its anchor's floor.</summary>
+        public static bool IsSure(LocalizedAnchor found) => found.Trusted || found.NeedsFloor;
+
+        /// <summary>Names the floor, or none. Only a first name keeps the poses of its anchors: after another name, they may have been seen on another floor.</summary>
+        public void SetFloor(string? name)
+        {
+            var before = Floor.Name;
+            Floor.Name = name;
+            if (name != before) DropFloors(ofAll: before != null);
+        }
+
+        /// <summary>
+        /// Follows the camera. After a climb it forgets the floor and the anchors that have one, and returns true. It is waiting while a
+        /// frame is in flight, whose result may have a floor.
+        /// </summary>
+        public bool MoveTo(float heightM, bool isWaiting)
+        {
+            var (hasClimbed, matters) = (Floor.Climbs(heightM), isWaiting || Floor.Name != null || hasFloors);
+            if (hasClimbed && matters)
+            {
+                Floor.Name = null;
+                DropFloors(ofAll: true);
+            }
+            if (hasClimbed || !matters)
+            {
+                Floor.RestartClimb();
+                Floor.Climbs(heightM);
+            }
+            return hasClimbed && matters;
+        }
 
         /// <summary>Stores the trusted results and the linked anchors of a frame that was taken at this pose.</summary>
         public Outcome Keep(LocalizeResponse response, UnityPose camera)
@@ -71,9 +110,9 @@ namespace Anchorhold
             foreach (var anchor in AnchorsOf(response)) latest[anchor.Id] = anchor;
             foreach (var found in response.Anchors)
             {
-                var isClose = found is { Trusted: false, Inliers: >= SightedInliersMin, Anchor: not null } && !Tracks.ContainsKey(found.Anchor.Id);
+                var isClose = found is { Trusted: false, NeedsFloor: false, Inliers: >= SightedInliersMin, Anchor: not null } && !Tracks.ContainsKey(found.Anchor.Id);
                 outcome.HasSighted |= isClose && sighted.Add(found.Anchor!.Id);
-                if (!found.Trusted || found.Anchor == null || found.TrackingFromAnchor == null) continue;
+                if (!IsSure(found) || found.Anchor == null || found.TrackingFromAnchor == null || Floor.Excludes(found.Anchor)) continue;
                 var result = new Resolved(found.Anchor, Axes.ToUnity(found.TrackingFromAnchor), (int)found.Inliers);
                 var distanceM = (result.Pose.Position - camera.Position).Length();
                 var change = Tracks.TryGetValue(found.Anchor.Id, out var track) ? track.Add(result, frame, distanceM) : Change.Kept;
@@ -101,22 +140,34 @@ namespace Anchorhold
                 Tracks.Remove(result.Id);
                 latest.Remove(result.Id);
             }
+            var all = Tracks.Values.Select(Current).ToList();
+            foreach (var id in latest.Keys.Except(Tracks.Keys).Where(id => Place(latest[id], all) == null).ToList()) latest.Remove(id);
             Publish();
-            foreach (var id in latest.Keys.Except(Tracks.Keys).Except(Linked.Select(it => it.Anchor.Id)).ToList()) latest.Remove(id);
         }
 
         private static IEnumerable<Anchor> AnchorsOf(LocalizeResponse response) =>
-            response.Anchors.Where(it => it.Trusted).Select(it => it.Anchor).Concat(response.Linked.Select(it => it.Anchor)).OfType<Anchor>();
+            response.Anchors.Where(IsSure).Select(it => it.Anchor).Concat(response.Linked.Concat(response.LinkedNeedingFloor).Select(it => it.Anchor)).OfType<Anchor>();
+
+        /// <summary>Drops the tracks of all floors, or only those of other floors.</summary>
+        private void DropFloors(bool ofAll)
+        {
+            foreach (var id in Tracks.Keys.Where(id => ofAll ? FloorState.HasFloor(latest[id]) : Floor.Excludes(latest[id])).ToList()) Tracks.Remove(id);
+            Update(Array.Empty<BatchGetAnchorsResult>());
+            if (!hasFloors) Floor.RestartClimb();
+        }
+
+        private Resolved Current(Track track) => new(latest[track.Drawn.Anchor.Id], track.Drawn.Pose, track.Drawn.Inliers);
 
         private void Publish()
         {
-            Resolved Current(Track track) => new(latest[track.Drawn.Anchor.Id], track.Drawn.Pose, track.Drawn.Inliers);
-            Anchors = Tracks.Values.Select(Current).ToList();
-            ranked = Tracks.Values.OrderByDescending(it => it.Frame).ThenBy(it => it.DistanceM).Select(Current).ToList();
-            Linked = latest.Values.Where(it => !Tracks.ContainsKey(it.Id)).Select(Place).OfType<Linked>().ToList();
+            var shown = Tracks.Where(it => Floor.Shows(latest[it.Key])).ToDictionary(it => it.Key, it => it.Value);
+            (hasFloors, NeedsFloor) = (Tracks.Keys.Any(id => FloorState.HasFloor(latest[id])), Floor.Name == null && shown.Count < Tracks.Count);
+            Anchors = shown.Values.Select(Current).ToList();
+            ranked = shown.Values.OrderByDescending(it => it.Frame).ThenBy(it => it.DistanceM).Select(Current).ToList();
+            Linked = latest.Values.Where(it => !shown.ContainsKey(it.Id)).Select(it => Place(it, ranked)).OfType<Linked>().ToList();
         }
 
-        private Linked? Place(Anchor anchor)
+        private static Linked? Place(Anchor anchor, IReadOnlyList<Resolved> ranked)
         {
             foreach (var via in ranked)
             {

@@ -59,9 +59,9 @@ namespace Anchorhold
     internal static class Hosting
     {
         public static async Task<Hosted> HostAsync(
-            AnchorholdClient client, IEnumerable<Frame> given, UnityPose at, Anchor wanted, HostOptions options, CancellationToken cancel)
+            AnchorholdClient client, IEnumerable<Frame> given, UnityPose at, Anchor wanted, Floor floor, HostOptions options, CancellationToken cancel)
         {
-            var anchor = Json.Copy(wanted);
+            var anchor = Floor.Tagged(wanted, floor);
             var frames = await EncodeAsync(client, given, options.Progress, cancel).ConfigureAwait(false);
             var request = new HostAnchorRequest { Anchor = anchor, Frames = frames, TrackingFromAnchor = Axes.ToApi(at), RequestId = options.RequestId ?? "" };
             var response = await client.CallAsync(Methods.HostAnchor, request, cancel).ConfigureAwait(false);

@@ -52,6 +52,8 @@ namespace Anchorhold
         private const int IdsMax = 64, SkipIdsMax = 256, BatchIdsMax = 1000;
         // For a result whose links do not fit a response, so many anchors are listed, within this distance.
         private const int ListedMax = 1000, LinkedRadiusM = 300;
+        // The data format from which nodes take a floor.
+        private const int FloorFormat = 10;
 
         private readonly AnchorholdClient client;
         private readonly LocalizeRequest query;
@@ -69,7 +71,7 @@ namespace Anchorhold
             if (searchInterval < TimeSpan.Zero || restInterval < TimeSpan.Zero) throw new ArgumentException("SearchInterval and RestInterval must be 0 or more");
             (device, news, clears, keepsFrames) = (options.Device, options.Device?.Status.News ?? 0, options.Device?.Status.Clears ?? 0, options.KeepFrames);
             var started = Stopwatch.StartNew();
-            (placesBySpace, clock, state) = (options.PlaceBySpace, options.Clock ?? (() => started.Elapsed), NewState());
+            (placesBySpace, clock, state) = (options.PlaceBySpace, options.Clock ?? (() => started.Elapsed), NewState(query.Floor));
         }
 
         /// <summary>Of each anchor found so far, the best of its last trusted results that agree.</summary>
@@ -84,14 +86,33 @@ namespace Anchorhold
         /// <summary>By anchor id: why a pose of the last frame was not trusted, and what the user can do.</summary>
         public IReadOnlyDictionary<string, string> Warnings => state.Warnings;
 
-        /// <summary>Whether it has found all its ids that exist or, by position or radio, has an anchor and the last frame added none.</summary>
-        public bool Resting => query.Anchors == null ? Anchors.Count > 0 && !state.Schedule.HasAdded : state.HasAllIds;
+        /// <summary>Whether it has found all its ids that exist or, by position or radio, has an anchor and the last frame added none. It is false while it needs a floor.</summary>
+        public bool Resting => !state.Found.NeedsFloor && (query.Anchors == null ? Anchors.Count > 0 && !state.Schedule.HasAdded : state.HasAllIds);
 
         /// <summary>How near the search is to a result, from 0 to 1. It can fall, and is 1 once <see cref="Hint"/> is Done.</summary>
         public double Progress => Hint == ResolverHint.Done ? 1 : state.Search.Progress;
 
         /// <summary>What the user should do next.</summary>
-        public ResolverHint Hint => (query.Anchors == null ? Anchors.Count > 0 : Resting) ? ResolverHint.Done : state.Search.Hint;
+        public ResolverHint Hint => state.Found.NeedsFloor ? ResolverHint.ChooseFloor
+            : (query.Anchors == null ? Anchors.Count > 0 : Resting) ? ResolverHint.Done : state.Search.Hint;
+
+        /// <summary>The floor that the user has named, in lower case, or null. It is forgotten once the camera has risen or fallen by 2 m.</summary>
+        public string? Floor => state.Found.Floor.Name;
+
+        /// <summary>
+        /// Names the floor that the user is on, such as "3", or forgets it with null. Anchors with a floor are drawn only on theirs. Those
+        /// that were recognized before the first name are drawn at once. The query's Floor is as a first call.
+        /// </summary>
+        public void SetFloor(string? floor)
+        {
+            var name = floor == null ? null : Anchorhold.Floor.CheckedName(floor);
+            lock (gate)
+            {
+                var before = Floor;
+                state.Found.SetFloor(name);
+                if (name != before) SearchAnew(hasLeft: before != null);
+            }
+        }
 
         /// <summary>
         /// Where to draw an anchor from elsewhere, such as a mirror, if it is one of <see cref="Anchors"/> or is linked to one, or by
@@ -159,7 +180,7 @@ namespace Anchorhold
         /// <summary>With <see cref="ResolverOptions.KeepFrames"/>: the file for `anchorhold localize --session`. It holds the images.</summary>
         public string Record() => keepsFrames ? Capture.SessionFile(state.Frames) : throw new InvalidOperationException("Record needs the option KeepFrames");
 
-        /// <summary>Forgets all results, and drops the frame in flight. Call it when the AR session is reset.</summary>
+        /// <summary>Forgets all results and the floor, and drops the frame in flight. Call it when the AR session is reset.</summary>
         public void Reset()
         {
             CancellationTokenSource? dropped;
@@ -167,18 +188,32 @@ namespace Anchorhold
             dropped?.Cancel();
         }
 
-        private static bool IsAbsent(LocalizeMiss miss) => miss.Reason is MissReason.AnchorNotFound or MissReason.NoLandmarkMap;
+        private static bool IsAbsent(LocalizeMiss miss) => miss.Reason is MissReason.AnchorNotFound or MissReason.NoLandmarkMap or MissReason.OtherFloor;
 
         private static bool NeedsLargerFrame(LocalizeResponse response) => response.Anchors.Count > 0
-            ? !response.Anchors.Any(it => it.Trusted)
+            ? !response.Anchors.Any(Found.IsSure)
             : response.Misses.Any(it => !IsAbsent(it) && it.Reason is not (MissReason.NoCandidates or MissReason.DescriptorKind or MissReason.InvalidFrame));
 
-        private static List<Anchor> Trusted(LocalizeResponse response) => response.Anchors.Where(it => it.Trusted).Select(it => it.Anchor).OfType<Anchor>().ToList();
+        private static List<Anchor> Trusted(LocalizeResponse response) => response.Anchors.Where(Found.IsSure).Select(it => it.Anchor).OfType<Anchor>().ToList();
 
         /// <summary>An id in lower case. An alias stays as it is.</summary>
         internal static string AsInResponses(string name) => name.StartsWith("alias:", StringComparison.Ordinal) ? name : name.ToLowerInvariant();
 
-        private State NewState() => new(new Schedule(searchInterval.TotalSeconds, restInterval.TotalSeconds, query.Anchors != null));
+        private State NewState(string? floor = null) =>
+            new(new Schedule(searchInterval.TotalSeconds, restInterval.TotalSeconds, query.Anchors != null), new Found(new FloorState(floor, query.Filter)));
+
+        /// <summary>Looks again for all that is not found. What earlier frames have given is void if it has left a floor.</summary>
+        private void SearchAnew(bool hasLeft)
+        {
+            foreach (var id in state.Seen.Keys.Except(state.Found.Tracks.Keys).ToList()) state.Seen.Remove(id);
+            state.Round.Clear();
+            state.Absent.Clear();
+            state.IsExhausted = false;
+            state.Schedule.Ask();
+            if (hasLeft) state.Search = new();
+            if (hasLeft && state.InFlight is { } turn) turn.IsVoid = true;
+            UpdateNeeds(state);
+        }
 
         private Plan? PlanFor(UnityPose pose)
         {
@@ -188,6 +223,7 @@ namespace Anchorhold
                 if (latest.News != news) state.Schedule.Ask();
                 (news, clears) = (latest.News, latest.Clears);
             }
+            if (state.Found.MoveTo(pose.Position.Y, state.InFlight != null)) SearchAnew(hasLeft: true);
             return state.InFlight == null && !state.IsCorrecting ? state.Schedule.Plan(clock().TotalSeconds, pose, state.Needs) : null;
         }
 
@@ -216,7 +252,11 @@ namespace Anchorhold
             {
                 using var ended = CancellationTokenSource.CreateLinkedTokenSource(cancel, turn.Dropped.Token);
                 var response = await LocalizeAsync(Take(frame, turn.State), turn, search, ended.Token).ConfigureAwait(false);
-                lock (gate) Accept(response, turn);
+                lock (gate)
+                {
+                    if (turn.IsVoid) return;
+                    Accept(response, turn);
+                }
                 if (turn.Plan.IsRefresh || turn.State.Schedule.HasAdded) await ReadOthersAsync(turn, response, ended.Token).ConfigureAwait(false);
             }
             catch (OperationCanceledException) when (turn.Dropped.IsCancellationRequested && !cancel.IsCancellationRequested)
@@ -239,6 +279,7 @@ namespace Anchorhold
             try
             {
                 var small = Take(frame, it).ShrinkToSend(SmallSidePx);
+                request.Floor = it.Found.Floor.Name ?? "";
                 var response = await search.ExchangeAsync(async evidence =>
                 {
                     (request.TimeS, request.Evidence, request.OmitInliers, request.IncludeLinked) = (it.LastTimeS, evidence, true, true);
@@ -280,7 +321,7 @@ namespace Anchorhold
             if (turn.Ids != null && query.Anchors == null) (asked.Position, asked.Radio) = (null, null);
             if (turn.Ids != null) asked.Anchors = new() { Ids = turn.Ids };
             if (turn.Ids == null) asked.SkipIds.AddRange(turn.SkippedIds.Take(SkipIdsMax - query.SkipIds.Count));
-            (asked.OmitInliers, asked.IncludeLinked, asked.TimeS) = (true, true, turn.Plan.Time);
+            (asked.OmitInliers, asked.IncludeLinked, asked.TimeS, asked.Floor) = (true, true, turn.Plan.Time, turn.State.Found.Floor.Name ?? "");
             async Task<LocalizeResponse> CallAsync(Frame sized, byte[] evidence)
             {
                 var request = Json.Copy(asked);
@@ -294,6 +335,7 @@ namespace Anchorhold
                 turn.NodeCall.TrySetResult(true);
                 var seen = device is { Mode: not DeviceMode.Follow } ? device.ExtractAsync(sized) : client.ObservationAsync(sized, cancel);
                 request.Observation = await seen.ConfigureAwait(false);
+                if (request.Floor != "" && !await client.HasFormatAsync(FloorFormat, cancel).ConfigureAwait(false)) request.Floor = "";
                 var answered = await client.CallAsync(Methods.Localize, request, cancel).ConfigureAwait(false);
                 device?.Follow(answered, query.LinkedFilter, clearsBefore);
                 return answered;
@@ -403,12 +445,12 @@ namespace Anchorhold
         private sealed class State
         {
             public readonly Schedule Schedule;
-            public readonly Found Found = new();
+            public readonly Found Found;
             // By id: all anchors that were found, also those that are gone since.
             public readonly Dictionary<string, Anchor> Seen = new();
             // By id: the results of refreshes that left anchors out. The next refresh skips them.
             public readonly Dictionary<string, Anchor> Round = new();
-            // The ids and aliases that name no anchor with a map. Only refreshes ask for them.
+            // The ids and aliases that name no anchor with a map on this floor. Only refreshes ask for them.
             public readonly HashSet<string> Absent = new();
             public IReadOnlyList<LocalizeMiss> Misses = Array.Empty<LocalizeMiss>();
             public Dictionary<string, string> Warnings = new();
@@ -424,7 +466,7 @@ namespace Anchorhold
             public double LastTimeS = double.NegativeInfinity;
             public List<Frame> Frames = new();
 
-            public State(Schedule schedule) => Schedule = schedule;
+            public State(Schedule schedule, Found found) => (Schedule, Found) = (schedule, found);
 
             public void Refresh()
             {
@@ -449,6 +491,8 @@ namespace Anchorhold
             public Plan Plan { get; }
             public List<string>? Ids { get; }
             public List<string> SkippedIds { get; }
+            // Whether the camera has left the floor of this frame.
+            public bool IsVoid { get; set; }
             // Not disposed: Reset may cancel it after the call, and it has no timer.
             public CancellationTokenSource Dropped { get; }
             // Completes when the work leaves the device.

@@ -19,8 +19,11 @@ namespace Anchorhold
         /// <summary>What is recognized is flat, small or ambiguous: step aside, and show more of the room.</summary>
         MoveSideways,
 
-        /// <summary>The resolver has all its ids that exist or, by position or radio, an anchor.</summary>
+        /// <summary>The resolver has all its ids that exist on its floor or, by position or radio, an anchor.</summary>
         Done,
+
+        /// <summary>An anchor with a floor is recognized, but like floors look the same: ask the user, and call <see cref="Resolver.SetFloor"/>.</summary>
+        ChooseFloor,
     }
 
     /// <summary>It is replaced at a reset, a refresh by the app and a jump, so a call in flight writes to the old one.</summary>
@@ -59,7 +62,7 @@ namespace Anchorhold
         private static (ResolverHint, double) Estimate(LocalizeResponse response)
         {
             static double Share(double inliers) => Math.Min(inliers / EstimateInliers, EstimateMax);
-            var untrusted = response.Anchors.FindAll(it => !it.Trusted);
+            var untrusted = response.Anchors.FindAll(it => !Found.IsSure(it));
             if (untrusted.Count > 0) return (ResolverHint.MoveSideways, Share(untrusted.Max(it => (double)it.Inliers)));
             var missed = response.Misses.Select(it => (double)it.Inliers).DefaultIfEmpty().Max();
             return missed >= NearMissInliers ? (ResolverHint.MoveCloser, Share(missed)) : (ResolverHint.LookAround, 0);

@@ -43,7 +43,7 @@ static class PhoneTests
             var node = new Node(() => { client.CallAsync(Methods.Localize, new()).Wait(); return Found(); }, Found);
             client = node.Client(it => (it.Timeout, it.EncodeJpeg) = (null, (_, _, _, _) => RandomNumberGenerator.GetBytes(64_000)));
             var reports = new Reports();
-            await client.HostAsync(Enumerable.Repeat(FrameAt(0, 700), 16), default, new(), new HostOptions { RequestId = "id", Progress = reports });
+            await client.HostAsync(Enumerable.Repeat(FrameAt(0, 700), 16), default, new(), Floor.None, new HostOptions { RequestId = "id", Progress = reports });
             await client.CallAsync(Methods.Localize, new());
             var (method, _, timeoutMs, body, _) = node.Requests[0];
             Equal(("HostAnchor", "id", 640, true), (method, body["requestId"], body["frames"][0]["camera"]["width"], timeoutMs > 60_000));

@@ -77,6 +77,31 @@ static class TraceTests
                 return [$"[{marks}]", capture.Frames.Count, Thousandths(capture.Progress), capture.Hint, capture.NeedsSurroundings];
             });
         },
+        ["floors follow their trace"] = () =>
+        {
+            Found found = null;
+            return Replay("floor", (number, has) =>
+            {
+                string Text(string key) => has(key) ? number(key).ToString(CultureInfo.InvariantCulture) : null;
+                List<string> Tags(params string[] keys) => keys.Where(has).Select(key => $"floor:{Text(key)}").ToList();
+                var anchor = new Api.Anchor { Id = Text("id") ?? "", Tags = Tags("floor", "also") };
+                if (has("new")) found = new(new FloorState(Text("floor"), new() { TagsAll = Tags("filter") }));
+                if (has("set")) found.SetFloor(Text("floor"));
+                if (has("read")) found.Update([new() { Id = anchor.Id, Anchor = anchor }]);
+                if (has("up_mm")) found.MoveTo(number("up_mm") / 1000f, has("waiting"));
+                if (has("see"))
+                {
+                    var seen = new Api.LocalizedAnchor { Anchor = anchor, TrackingFromAnchor = Axes.ToApi(PoseAt(0, 0)), NeedsFloor = has("needs") };
+                    seen.Trusted = !has("needs") && !has("untrusted");
+                    var response = new Api.LocalizeResponse { Anchors = { seen } };
+                    var note = new Api.Anchor { Id = Text("note") ?? "", Links = { Linking.Link(anchor, PoseAt(0, 0), PoseAt(100, 0)) } };
+                    if (has("note")) (has("needs") ? response.LinkedNeedingFloor : response.Linked).Add(new() { Anchor = note });
+                    found.Keep(response, PoseAt(0, 0));
+                }
+                static string Ids(IEnumerable<Api.Anchor> all) => $"[{string.Join(',', all.Select(it => it.Id).Order())}]";
+                return [found.Floor.Name ?? "-", Ids(found.Anchors.Select(it => it.Anchor)), Ids(found.Linked.Select(it => it.Anchor)), found.NeedsFloor];
+            });
+        },
         ["hints follow their trace"] = () => Replay("hint", (number, has) =>
         {
             var search = new SearchState();

@@ -105,7 +105,8 @@ class Async(unittest.IsolatedAsyncioTestCase):
 
         client = self.client(hanging, pb.DeleteAnchorResponse())
         self.addCleanup(may_answer.set)
-        hosting = asyncio.create_task(client.host([], ah.Transform((0, 0, 0), (0, 0, 0, 1)), POSE))
+        at = ah.Transform((0, 0, 0), (0, 0, 0, 1))
+        hosting = asyncio.create_task(client.host([], at, POSE, floor=None))
         await until(arrived.is_set)
         await self.cancel(hosting)
         may_answer.set()

@@ -48,7 +48,9 @@ class Hosting(unittest.TestCase):
 
     def test_an_anchor_is_hosted_resolved_by_radio_and_extended(self):
         tags = ["radio:wifi:1", "radio:ble:2"]
-        hosted = self.client.host(self.frames, self.origin, PLACE, axes="opengl", tags=tags)
+        hosted = self.client.host(
+            self.frames, self.origin, PLACE, floor=None, axes="opengl", tags=tags
+        )
         self.assertIsNone(hosted.anchor.expire_time)
         # Frames without gravity are taken for a session with y up.
         np.testing.assert_allclose(hosted.summary.gravity, [0, 0, -1], atol=1e-6)
@@ -76,25 +78,25 @@ class Hosting(unittest.TestCase):
 
     def test_only_an_orientation_that_is_left_out_is_set_upright(self):
         frames, y_up = [with_keypoints(it) for it in self.frames], self.origin @ Y_UP.T
-        hosted = self.client.host(frames, y_up, PLACE, axes="opengl")
+        hosted = self.client.host(frames, y_up, PLACE, floor=None, axes="opengl")
         np.testing.assert_allclose(
             hosted.anchor.pose.orientation, [0.7071, 0, 0, 0.7071], atol=1e-4
         )
         self.assertEqual(hosted.summary.warnings, [])
         chosen = replace(PLACE, orientation=ah.Quaternion())
-        hosted = self.client.host(frames, y_up, chosen, axes="opengl")
+        hosted = self.client.host(frames, y_up, chosen, floor=None, axes="opengl")
         self.assertEqual(hosted.anchor.pose, chosen)
         self.assertIn("orientation (0.7071, 0.0, 0.0, 0.7071)", hosted.summary.warnings[-1])
 
     def test_a_host_that_fails_leaves_no_anchor_and_a_contributor_may_host(self):
         frames, mine = [with_keypoints(it) for it in self.frames], ah.Filter(tags_all=["failed"])
         with self.assertRaises(ah.InvalidArgument) as raised:
-            self.client.host(frames, self.origin, PLACE, axes="opencv", tags=["failed"])
+            self.client.host(frames, self.origin, PLACE, floor=None, axes="opencv", tags=["failed"])
         self.assertEqual(raised.exception.reason, "POSES_INCONSISTENT")
         self.assertEqual(list(self.client.list_anchors(filter=mine)), [])
         token = self.client.create_token("phone", role="contributor").secret
         device = self.enterContext(cluster.shared().client(token=token))
-        hosted = device.host(frames, self.origin, PLACE, axes="opengl")
+        hosted = device.host(frames, self.origin, PLACE, floor=None, axes="opengl")
         self.assertEqual((hosted.anchor.expire_time, hosted.summary.warnings), (None, []))
 
     def test_bad_frames_are_named_before_anything_is_sent(self):
@@ -113,4 +115,4 @@ class Hosting(unittest.TestCase):
             ({"screen_orientation": "upright"}, "one of 'portrait'"),
         ]:
             with self.subTest(words), self.assertRaisesRegex(ValueError, words):
-                self.client.host([frame, replace(frame, **change)], self.origin, PLACE)
+                self.client.host([frame, replace(frame, **change)], self.origin, PLACE, floor=None)

@@ -81,7 +81,9 @@ class Phone(unittest.TestCase):
         client = self.connect(hanging, FOUND)
         frames = [replace(frame_at(0), pixels=None, jpeg=b"\xff\xd8" * 32_000)] * 16
         with ThreadPoolExecutor(1) as pool:
-            hosting = pool.submit(client.host, frames, np.eye(4), POSE, on_progress=reports.append)
+            hosting = pool.submit(
+                client.host, frames, np.eye(4), POSE, floor=None, on_progress=reports.append
+            )
             arrived.wait(120)
             client.localize_frame(frame_at(0), near=NEAR)
             may_answer.set()

@@ -11,6 +11,7 @@ import numpy as np
 from fake_node import FakeNode
 
 import anchorhold as ah
+from anchorhold.admin.v1.cluster_service_pb2 import GetServerInfoResponse
 from anchorhold.v1 import localization_service_pb2 as pb
 from anchorhold.v1.anchor_service_pb2 import BatchGetAnchorsResponse
 
@@ -47,6 +48,37 @@ class Scripted(unittest.IsolatedAsyncioTestCase):
         self.node = FakeNode(*script)
         self.addCleanup(self.node.stop)
         return self.enterContext(ah.Client(self.node.address, api_key="key"))
+
+    def test_hosting_needs_a_floor_or_none_and_stores_a_floor_as_a_tag(self):
+        client = self.connect(pb.HostAnchorResponse(anchor={"id": "a"}))
+        given = [frame_at(0)], np.eye(4), ah.GeoPose(1, 2)
+        with self.assertRaisesRegex(TypeError, 'floor="3" in a building .* floor=None outdoors'):
+            client.host(*given)
+        for floor in " ", "floor:3", "ü" * 30:
+            self.assertRaisesRegex(ValueError, 'such as "3"', client.host, *given, floor=floor)
+        self.assertRaises(TypeError, client.host, *given, floor=3)
+        self.assertRaises(ValueError, client.host, *given, floor=None, tags=["floor:3"])
+        client.host(*given, floor=None)
+        client.host(*given, floor=" B1", tags=["door"])
+        client.host(*given, floor="b1", tags=["Floor:B1"])
+        client.host(*given, tags=["floor:3"])
+        sent = [list(it.anchor.tags) for it in self.node.requests]
+        self.assertEqual(sent, [[], ["door", "floor:b1"], ["Floor:B1"], ["floor:3"]])
+
+    def test_a_resolver_checks_the_floor_itself_and_sends_it_once_the_cluster_is_finalized(self):
+        anchors = [{"anchor": {"id": it, "tags": [f"floor:{it}"]}, "trusted": True} for it in "34"]
+        both = pb.LocalizeResponse(anchors=anchors)
+        nine, ten = (GetServerInfoResponse(features=[f"format-{it}"]) for it in (9, 10))
+        client = self.connect(nine, nine, both, ten, both)
+        with self.assertRaisesRegex(ah.FailedPrecondition, "NOT_FINALIZED"):
+            client.localize_frame(frame_at(0), near=NEAR, floor="3")
+        resolver = ah.Resolver(client, near=NEAR, floor="3")
+        for _ in range(2):
+            resolver.refresh()
+            resolver.add(frame_at(0))
+            self.assertEqual(list(resolver.anchors), ["3"])
+        sent = [it.floor for it in self.node.requests if isinstance(it, pb.LocalizeRequest)]
+        self.assertEqual(sent, ["", "3"])
 
     def test_a_resolver_asks_for_the_rest_at_once_and_then_refreshes_in_turns(self):
         named = [f"alias:{id}" if index % 2 else id.upper() for index, id in enumerate(IDS)]

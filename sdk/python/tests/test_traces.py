@@ -9,6 +9,8 @@ from pathlib import Path
 
 import anchorhold as ah
 from anchorhold import _track
+from anchorhold._floor import Floor
+from anchorhold._found import Found
 from anchorhold._localization import read_response
 from anchorhold._schedule import Needs, Outcome, Schedule
 from anchorhold._search import SearchState
@@ -116,6 +118,38 @@ class Traces(unittest.TestCase):
             return [f"[{marks}]", count, progress, capture.hint, capture.needs_surroundings]
 
         self.check("capture", run)
+
+    def test_floor(self) -> None:
+        found = Found(Floor())
+
+        def run(step: Step) -> list[object]:
+            nonlocal found
+            floor = str(step["floor"]) if "floor" in step else None
+            tags = [f"floor:{step[it]}" for it in ("floor", "also", "filter") if it in step]
+            anchor, needs = {"id": str(step["id"]), "tags": tags}, "needs" in step
+            at = {"orientation": {"w": 1}}
+            note = {"id": str(step["note"]), "links": [{"anchor_id": anchor["id"], **at}]}
+            seen = {"anchor": anchor, "tracking_from_anchor": at, "needs_floor": needs}
+            response = pb.LocalizeResponse(
+                anchors=[{**seen, "trusted": not needs and "untrusted" not in step}]
+            )
+            if "note" in step:
+                (response.linked_needing_floor if needs else response.linked).add(anchor=note)
+            result = read_response(response)
+            if "new" in step:
+                found = Found(Floor(floor, tags if "filter" in step else ()))
+            if "set" in step:
+                found.set_floor(floor)
+            if "read" in step:
+                found.update({it.anchor.id: it.anchor for it in result.anchors})
+            if "up_mm" in step:
+                found.move_to((0, step["up_mm"] / 1000, 0), (0, 1, 0), "waiting" in step)
+            if "see" in step:
+                found.keep(result, pose(0))
+            ids = (f"[{','.join(sorted(it))}]" for it in (found.anchors(), found.linked()))
+            return [found.floor.name or "-", *ids, found.needs_floor]
+
+        self.check("floor", run)
 
     def test_hint(self) -> None:
         def run(step: Step) -> list[object]:

@@ -97,15 +97,15 @@ async Task<object> Run(Request it)
             var next = events.Dequeue();
             return new[] { next.Type.ToString().ToLowerInvariant(), next.Anchor.Id };
         case "host":
-            return (await client.HostAsync(Recording.Frames, Recording.Placed, anchor)).Anchor.Id;
+            return (await client.HostAsync(Recording.Frames, Recording.Placed, anchor, Floor.None)).Anchor.Id;
         case "resolve":
             var query = new LocalizeRequest { Anchors = new() { Ids = { it.Id } } };
             var found = await Task.WhenAll(Enumerable.Range(0, it.Count).Select(_ => client.CreateResolver(query).AddAsync(Recording.LaterFrame)));
             return found.SelectMany(all => all).Select(one => NumbersOf(one.Pose));
         case "hostFrames" when device != null:
-            return (await device.HostAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), anchor, it.RequestId)).Anchor.Id;
+            return (await device.HostAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), anchor, FloorOf(it), it.RequestId)).Anchor.Id;
         case "hostFrames":
-            return (await client.HostAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), anchor, new HostOptions { RequestId = it.RequestId })).Anchor.Id;
+            return (await client.HostAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed), anchor, FloorOf(it), new HostOptions { RequestId = it.RequestId })).Anchor.Id;
         case "resolveFrames":
             resolver = client.CreateResolver(QueryOf(it), new() { Clock = () => TimeSpan.Zero });
             var poses = new List<object>();
@@ -133,8 +133,11 @@ async Task<object> RunPhone(Request it)
             var wanted = resolver.Wants(Recording.PoseOf(it.Frame.Pose));
             if (wanted) await resolver.AddAsync(FrameOf(it.Frame));
             var anchors = resolver.Anchors.ToDictionary(one => one.Anchor.Id, one => NumbersOf(one.Pose));
-            var (progress, hint) = (resolver.Progress, new[] { "look_around", "move_closer", "move_sideways", "done" }[(int)resolver.Hint]);
+            var (progress, hint) = (resolver.Progress, new[] { "look_around", "move_closer", "move_sideways", "done", "choose_floor" }[(int)resolver.Hint]);
             return new { wanted, resting = resolver.Resting, progress, hint, widths, anchors, linked = resolver.Linked.ToDictionary(one => one.Anchor.Id, one => NumbersOf(one.Pose)) };
+        case "setFloor":
+            resolver.SetFloor(it.Floor);
+            return new object[] { resolver.Floor, resolver.Anchors.Select(one => one.Anchor.Id).Concat(resolver.Linked.Select(one => one.Anchor.Id)) };
         case "spacePose":
             return resolver.SpacePose(it.Space) is { } origin ? NumbersOf(origin) : null;
         case "createAt":
@@ -153,18 +156,18 @@ async Task<object> RunPhone(Request it)
         case "buildMap":
             return (await device.BuildMapAsync(it.Frames.Select(FrameOf), Recording.PoseOf(it.Placed))).ToJson();
         case "hostMap":
-            return (await device.HostMapAsync(BuiltMap.FromJson(it.Value), new() { Pose = new() { Local = new() { Space = it.Space } } })).Anchor.Id;
+            return (await device.HostMapAsync(BuiltMap.FromJson(it.Value), new() { Pose = new() { Local = new() { Space = it.Space } } }, Floor.None)).Anchor.Id;
         case "hostTwice":
             var built = BuiltMap.FromJson(it.Value);
-            var first = await device.HostMapAsync(built, new() { Pose = new() { Local = new() { Space = it.Space } } });
-            var second = await device.HostMapAsync(BuiltMap.FromJson(built.ToJson()), new() { Pose = new() { Local = new() { Space = it.Space, XM = 3 } } });
+            var first = await device.HostMapAsync(built, new() { Pose = new() { Local = new() { Space = it.Space } } }, Floor.None);
+            var second = await device.HostMapAsync(BuiltMap.FromJson(built.ToJson()), new() { Pose = new() { Local = new() { Space = it.Space, XM = 3 } } }, Floor.None);
             return new[] { first.Anchor.Id, second.Anchor.Id };
         case "tryHostMap":
             var tried = BuiltMap.FromJson(it.Value);
             try
             {
                 var tagged = new Anchor { Pose = new() { Local = new() { Space = it.Space, XM = it.X } }, Tags = { it.Key } };
-                return new[] { (await device.HostMapAsync(tried, tagged)).Anchor.Id, tried.ToJson() };
+                return new[] { (await device.HostMapAsync(tried, tagged, Floor.None)).Anchor.Id, tried.ToJson() };
             }
             catch (AnchorholdException refusal)
             {
@@ -208,6 +211,8 @@ async Task<object> RunPhone(Request it)
 static LocalizeRequest QueryOf(Request it) =>
     it.Ids == null ? new() { Position = new() { Local = new() { Space = it.Space } } } : new() { Anchors = new() { Ids = it.Ids } };
 
+static Floor FloorOf(Request it) => it.Floor == null ? Floor.None : Floor.Named(it.Floor);
+
 static float[] NumbersOf(UnityPose pose)
 {
     var (p, q) = (pose.Position, pose.Rotation);
@@ -229,4 +234,4 @@ record struct Request(
     string Command, string Endpoints, Queue<string> Tokens, double TimeoutS, string CaPem, bool KeepOpen, uint Space, double X, string Id,
     string Key, string Value, uint PageSize, int Count, Shot[] Frames, float[] Placed, List<string> Ids, bool Alone,
     string RequestId, string Other, float[] OtherPose, string LinkedTo, Shot Frame, bool Refresh, double TimeS, string Mode, string Folder,
-    bool? Surroundings, int[] Failing, long MapBytesMax, bool EveryFrame, string PageToken);
+    bool? Surroundings, int[] Failing, long MapBytesMax, bool EveryFrame, string Floor, string PageToken);

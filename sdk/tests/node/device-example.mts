@@ -15,7 +15,7 @@ const cache = {
 Object.assign(globalThis, { caches: { open: async () => cache } });
 
 const client = new Client({ endpoints: process.env.ANCHORHOLD_ENDPOINTS!, token: process.env.ANCHORHOLD_API_KEY! });
-const hosted = await client.host(frames, placed, { pose: { geo: { latitudeDeg: 52.5, longitudeDeg: 13.4 } } });
+const hosted = await client.host(frames, placed, { pose: { geo: { latitudeDeg: 52.5, longitudeDeg: 13.4 } }, floor: null });
 const query = { anchors: { ids: [hosted.anchor.id] } };
 // README
 for (const { pose } of await resolver.add(laterFrame)) console.log("draw it at", JSON.stringify(pose.position));

@@ -94,13 +94,13 @@ const commands = {
     const { type, anchor } = events.shift();
     return [type.split("_").pop().toLowerCase(), anchor.id];
   },
-  host: async ({ space }) => (await client.host(frames, placed, { pose: { local: { space } } })).anchor.id,
+  host: async ({ space }) => (await client.host(frames, placed, { pose: { local: { space } }, floor: null })).anchor.id,
   async resolve({ id, count }) {
     const found = await Promise.all(Array.from({ length: count }, () => client.resolver({ anchors: { ids: [id] } }).add(laterFrame)));
     return found.flat().map(({ pose }) => numbersOf(pose));
   },
-  async hostFrames({ space, frames, requestId, ...given }) {
-    const anchor = { pose: { local: { space } }, links: linksOf(given) };
+  async hostFrames({ space, frames, requestId, floor = null, ...given }) {
+    const anchor = { pose: { local: { space } }, floor, links: linksOf(given) };
     return (await (device ?? client).host(await Promise.all(frames.map(frameOf)), poseOf(given.placed), anchor, { requestId })).anchor.id;
   },
   async resolveFrames({ frames, ids, space, alone }) {
@@ -113,6 +113,10 @@ const commands = {
   },
   resolver(query) {
     resolver = client.resolver(queryOf(query), { clockMs: () => clockMs, placeBySpace: true, device, keepFrames: true, searchIntervalMs: query.everyFrame ? 0 : undefined });
+  },
+  setFloor({ floor }) {
+    resolver.setFloor(floor);
+    return [resolver.floor, [...resolver.anchors, ...resolver.linked].map(({ anchor }) => anchor.id)];
   },
   async add({ frame, refresh, timeS = 0 }) {
     if (refresh) resolver.refresh();
@@ -132,16 +136,16 @@ const commands = {
   download: (query) => device.download(queryOf(query)),
   report: (query) => device.downloadWithReport(queryOf(query)).then((it) => [it.mapped, it.leftOut, it.missing, it.evicted, it.truncated]),
   buildMap: async ({ frames, placed }) => JSON.stringify(await device.buildMap(await Promise.all(frames.map(frameOf)), poseOf(placed))),
-  hostMap: async ({ value, space }) => (await device.hostMap(JSON.parse(value), { pose: { local: { space } } })).anchor.id,
+  hostMap: async ({ value, space }) => (await device.hostMap(JSON.parse(value), { pose: { local: { space } }, floor: null })).anchor.id,
   async hostTwice({ value, space }) {
     const built = JSON.parse(value);
-    const first = await device.hostMap(built, { pose: { local: { space } } });
-    const second = await device.hostMap(JSON.parse(JSON.stringify(built)), { pose: { local: { space, xM: 3 } } });
+    const first = await device.hostMap(built, { pose: { local: { space } }, floor: null });
+    const second = await device.hostMap(JSON.parse(JSON.stringify(built)), { pose: { local: { space, xM: 3 } }, floor: null });
     return [first.anchor.id, second.anchor.id];
   },
   async tryHostMap({ value, space, x, key }) {
     const built = JSON.parse(value);
-    const result = await device.hostMap(built, { pose: { local: { space, xM: x } }, tags: [key] }).then((it) => it.anchor.id, (it) => it.reason);
+    const result = await device.hostMap(built, { pose: { local: { space, xM: x } }, floor: null, tags: [key] }).then((it) => it.anchor.id, (it) => it.reason);
     return [result, JSON.stringify(built)];
   },
   mapState: ({ id }) => [device.mapState(id), device.hasMap(id)],

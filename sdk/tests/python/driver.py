@@ -17,6 +17,7 @@ from anchorhold import _jpeg
 OPTIONAL = dict.fromkeys(["id", "ids", "other", "requestId", "linkedTo", "refresh", "timeS"]) | {
     "direct": True,
     "everyFrame": False,
+    "floor": None,
     "surroundings": True,
 }
 IS_ASYNC = sys.argv[1:] == ["asyncio"]
@@ -138,14 +139,14 @@ async def run(it):
             event = await anext(watch) if IS_ASYNC else next(watch)
             return [event.type, event.anchor.id]
         case "host":
-            pose = ah.LocalPose(it.space, 0, 0)
-            return (await done(client.host(frames, placed, pose, axes="opengl"))).anchor.id
+            given = frames, placed, ah.LocalPose(it.space, 0, 0)
+            return (await done(client.host(*given, floor=None, axes="opengl"))).anchor.id
         case "resolve":
             poses = await asyncio.gather(*(resolve(it.id) for _ in range(it.count)))
             return [numbers_of(pose) for pose in poses if pose]
         case "hostFrames":
             given = map(frame_of, it.frames), pose_of(it.placed), ah.LocalPose(it.space, 0, 0)
-            more = {"links": links_of(it), "request_id": it.requestId}
+            more = {"links": links_of(it), "request_id": it.requestId, "floor": it.floor}
             return (await done((device or client).host(*given, axes="opengl", **more))).anchor.id
         case "resolveFrames":
             return [poses async for poses in resolve_frames(it)]
@@ -170,6 +171,9 @@ async def run_phone(it):
             found = {"anchors": by_id(resolver.anchors), "linked": by_id(resolver.linked)}
             found |= {"progress": resolver.progress, "hint": resolver.hint}
             return {"wanted": wanted, "resting": resolver.resting, "widths": widths, **found}
+        case "setFloor":
+            resolver.set_floor(it.floor)
+            return [resolver.floor, [*resolver.anchors, *resolver.linked]]
         case "spacePose":
             return (pose := resolver.space_pose(it.space)) and numbers_of(pose)
         case "createAt":
@@ -261,16 +265,23 @@ def run_device(it):
             given = map(frame_of, it.frames), pose_of(it.placed)
             return device.build_map(*given, axes="opengl").to_json()
         case "hostMap":
-            return device.host_map(ah.BuiltMap(it.value), ah.LocalPose(it.space, 0, 0)).anchor.id
+            return device.host_map(
+                ah.BuiltMap(it.value), ah.LocalPose(it.space, 0, 0), floor=None
+            ).anchor.id
         case "hostTwice":
             built = ah.BuiltMap(it.value)
-            first = device.host_map(built, ah.LocalPose(it.space, 0, 0))
-            second = device.host_map(ah.BuiltMap(built.to_json()), ah.LocalPose(it.space, 3, 0))
+            first = device.host_map(built, ah.LocalPose(it.space, 0, 0), floor=None)
+            second = device.host_map(
+                ah.BuiltMap(built.to_json()), ah.LocalPose(it.space, 3, 0), floor=None
+            )
             return [first.anchor.id, second.anchor.id]
         case "tryHostMap":
             built, pose = ah.BuiltMap(it.value), ah.LocalPose(it.space, it.x, 0)
             try:
-                return [device.host_map(built, pose, tags=[it.key]).anchor.id, built.to_json()]
+                return [
+                    device.host_map(built, pose, floor=None, tags=[it.key]).anchor.id,
+                    built.to_json(),
+                ]
             except ah.AnchorholdError as error:
                 return [error.reason, built.to_json()]
         case "mapState":

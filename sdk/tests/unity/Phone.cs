@@ -58,11 +58,14 @@ internal sealed class Phone
                 sample.StartCapture();
                 return null;
             case "host":
-                var hosting = sample.HostAsync(52.5, 13.4);
+                var hosting = sample.HostAsync(52.5, 13.4, (string)it["floor"] is { } floor ? Anchorhold.Floor.Named(floor) : Anchorhold.Floor.None);
                 mainThread.RunUntil(() => hosting.IsCompleted);
                 return hosting.Exception?.InnerException.Message ?? hosting.Result;
             case "resolve":
                 sample.Resolve((string)it["id"]);
+                return null;
+            case "set_floor":
+                sample.SetFloor((string)it["floor"]);
                 return null;
             case "refuse_anchor":
                 GameObject.Refusals = 1;

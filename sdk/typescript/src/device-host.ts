@@ -1,12 +1,12 @@
 // Builds a map on the device.
 
-import type { Anchor, BuildMapResponse, FeatureMap, MapSummary } from "./api.gen.js";
+import type { BuildMapResponse, FeatureMap, MapSummary } from "./api.gen.js";
 import type { WriteOptions } from "./client.js";
 import { type Answer, checked, type DeviceModule, exchange } from "./device-module.js";
+import type { AnchorToHost } from "./floor.js";
 import { type AnyFrame, copyToSend } from "./frames.js";
 import { plain, type XrPose } from "./poses.js";
 import { wholeObservation } from "./session.js";
-import type { Init } from "./transport.js";
 
 export interface BuildOptions extends WriteOptions {
   /** The share of the device's work that is done, from 0 to 1. The upload follows. It is not called if a node builds the map. */
@@ -21,7 +21,7 @@ export interface BuiltMap {
   /** Makes all attempts to send it create one anchor. */
   requestId: string;
   /** `hostMap` takes only its pose and accuracy, in place of the given ones. Set it before the map is kept, or the first attempt does. */
-  anchor?: Init<Anchor> | undefined;
+  anchor?: AnchorToHost | undefined;
   /** The request id that `anchor` was sent with. With another `requestId`, `hostMap` replaces `anchor`. */
   anchorRequestId?: string | undefined;
 }

@@ -131,7 +131,7 @@ export class DeviceResolver extends Resolver {
 
   private async correct(frame: AnyFrame, prior: ResolverQuery, signal: AbortSignal | undefined): Promise<void> {
     const [copy, state, { search }] = [this.copy(frame), this.state, this.state];
-    const query = { ...this.query, ...prior, omitInliers: true, includeLinked: this.query.includeLinked ?? true };
+    const query = { ...this.query, ...prior, floor: state.found.floor.name, omitInliers: true, includeLinked: this.query.includeLinked ?? true };
     this.isCorrecting = true;
     try {
       const small = await this.shrink(this.keep(await copy, state), SMALL_SIDE_PX);

@@ -9,6 +9,7 @@ import { build, type BuildOptions, buildRequest, type BuiltMap } from "./device-
 import { type Answer, checked, type DeviceModule, exchange, ModuleEnded, type ModuleInstance } from "./device-module.js";
 import { DeviceResolver } from "./device-resolver.js";
 import { AnchorholdError, anchorOf } from "./error.js";
+import { type AnchorToHost, withFloorTag } from "./floor.js";
 import type { AnyFrame } from "./frames.js";
 import { type Hosted, storeExtendedMap } from "./host.js";
 import { toJson } from "./json.js";
@@ -200,9 +201,9 @@ export class Device {
    * As `Client.host`. Unless the mode is `follow`, the map is built here and only it is sent. The device
    * then holds it, unless the mode is `keypoints`.
    */
-  async host(frames: AnyFrame[], at: XrPose, anchor: Init<Anchor>, { onProgress, ...options }: BuildOptions = {}): Promise<Hosted> {
-    const { clears } = this.status;
-    if (this.mode !== "follow") return this.send(await this.buildMap(frames, at, { onProgress, ...options }), anchor, clears, options);
+  async host(frames: AnyFrame[], at: XrPose, anchor: AnchorToHost, { onProgress, ...options }: BuildOptions = {}): Promise<Hosted> {
+    const [tagged, { clears }] = [withFloorTag(anchor), this.status];
+    if (this.mode !== "follow") return this.send(await this.buildMap(frames, at, { onProgress, ...options }), tagged, clears, options);
     const hosted = await this.client.host(frames, at, anchor, options);
     const fetched = new AbortController();
     void this.fetch({ anchors: { ids: [hosted.anchor.id] } }, clears).then(() => fetched.abort());
@@ -217,13 +218,14 @@ export class Device {
   }
 
   /** Creates `anchor` with a built map, at the pose of `built.anchor` if that is set. Repeat it until it succeeds: that creates one anchor. */
-  async hostMap(built: BuiltMap, anchor: Init<Anchor>, options: CallOptions = {}): Promise<Hosted> {
+  async hostMap(built: BuiltMap, anchor: AnchorToHost, options: CallOptions = {}): Promise<Hosted> {
+    const tagged = withFloorTag(anchor);
     const earlier = (built.anchorRequestId ?? built.requestId) === built.requestId ? built.anchor : undefined;
-    const kept = earlier ?? (JSON.parse(toJson(anchor)) as Init<Anchor>);
+    const kept = earlier ?? (JSON.parse(toJson(anchor)) as AnchorToHost);
     // Unlike an assignment, this does not throw if the app has frozen the object.
     Reflect.set(built, "anchor", kept);
     Reflect.set(built, "anchorRequestId", built.requestId);
-    return this.send(built, { ...anchor, pose: kept.pose, accuracy: kept.accuracy }, this.status.clears, options).catch((error: unknown) => {
+    return this.send(built, { ...tagged, pose: kept.pose, accuracy: kept.accuracy }, this.status.clears, options).catch((error: unknown) => {
       if (!earlier && error instanceof AnchorholdError && !error.outcomeUnknown) Reflect.deleteProperty(built, "anchor");
       throw error;
     });

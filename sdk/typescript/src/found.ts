@@ -1,6 +1,9 @@
 // What a resolver has found. Linked anchors are placed from their links, so they move with their neighbor.
+//
+// An anchor whose floor is not named yet has a track like any other, but is not shown and places nothing.
 
-import type { Anchor, LocalizeResponse } from "./api.gen.js";
+import type { Anchor, LocalizedAnchor, LocalizeResponse } from "./api.gen.js";
+import { type Floor, floorsOf } from "./floor.js";
 import { compose, distance, fromOffset, fromTransform, inverse, poseByLink, type XrPose } from "./poses.js";
 import type { Outcome } from "./schedule.js";
 import { type Change, type Resolved, Track } from "./track.js";
@@ -30,17 +33,50 @@ export class Found {
   private readonly sighted = new Set<string>();
   private frames = 0;
 
+  constructor(readonly floor: Floor) {}
+
+  /** Whether a pose waits for the user's floor. */
+  get needsFloor(): boolean {
+    return this.floor.name === undefined && this.shown().length < this.tracks.size;
+  }
+
   anchors(): Resolved[] {
-    return [...this.tracks.values()].map((track) => this.current(track));
+    return this.shown().map((track) => this.current(track));
   }
 
   linked(): Linked[] {
     const ranked = this.ranked();
-    return [...this.latest.values()].flatMap((anchor) => (this.tracks.has(anchor.id) ? [] : place(anchor, ranked) ?? []));
+    const shown = new Set(ranked.map(({ anchor }) => anchor.id));
+    return [...this.latest.values()].flatMap((anchor) => (shown.has(anchor.id) ? [] : place(anchor, ranked) ?? []));
   }
 
   poseOf(anchor: Anchor): XrPose | undefined {
-    return (this.tracks.get(anchor.id)?.drawn ?? place(anchor, this.ranked()))?.pose;
+    const ranked = this.ranked();
+    return (ranked.find((it) => it.anchor.id === anchor.id) ?? place(anchor, ranked))?.pose;
+  }
+
+  /** Names the floor, or none. Only a first name keeps the poses of its anchors: after another name, they may have been seen on another floor. */
+  setFloor(name: string | undefined): void {
+    const before = this.floor.name;
+    this.floor.name = name;
+    if (name !== before) this.dropFloors(before !== undefined);
+  }
+
+  /**
+   * Follows the camera. After a climb it forgets the floor and the anchors that have one, and returns true.
+   * `isWaiting` says that a frame is in flight, whose result may have a floor.
+   */
+  moveTo(heightM: number, isWaiting: boolean): boolean {
+    const [hasClimbed, matters] = [this.floor.climbs(heightM), isWaiting || this.floor.name !== undefined || this.hasFloors()];
+    if (hasClimbed && matters) {
+      this.floor.name = undefined;
+      this.dropFloors(true);
+    }
+    if (hasClimbed || !matters) {
+      this.floor.restartClimb();
+      this.floor.climbs(heightM);
+    }
+    return hasClimbed && matters;
   }
 
   spacePose(space: number): XrPose | undefined {
@@ -56,9 +92,10 @@ export class Found {
     const sightedBefore = this.sighted.size;
     let isWeak = false;
     for (const anchor of anchorsOf(response)) this.store(anchor);
-    for (const { anchor, trackingFromAnchor, trusted, inliers } of response.anchors) {
+    for (const found of response.anchors) {
+      const [{ anchor, trackingFromAnchor, inliers }, trusted] = [found, isSure(found)];
       if (anchor && !trusted && inliers >= SIGHTED_INLIERS_MIN && !this.tracks.has(anchor.id)) this.sighted.add(anchor.id);
-      if (!trusted || !anchor || !trackingFromAnchor) continue;
+      if (!trusted || !anchor || !trackingFromAnchor || this.floor.excludes(anchor)) continue;
       const result = { anchor, pose: fromTransform(trackingFromAnchor), inliers };
       const [track, distanceM] = [this.tracks.get(anchor.id), distance(camera.position, result.pose.position)];
       changes.add(track?.add(result, frame, distanceM) ?? "kept");
@@ -85,8 +122,8 @@ export class Found {
       this.tracks.delete(id);
       this.latest.delete(id);
     }
-    const linked = new Set(this.linked().map(({ anchor }) => anchor.id));
-    for (const id of this.latest.keys()) if (!this.tracks.has(id) && !linked.has(id)) this.latest.delete(id);
+    const ranked = this.ranked([...this.tracks.values()]);
+    for (const [id, anchor] of this.latest) if (!this.tracks.has(id) && !place(anchor, ranked)) this.latest.delete(id);
   }
 
   store(anchor: Anchor): void {
@@ -98,9 +135,28 @@ export class Found {
     return { ...drawn, anchor: this.latest.get(drawn.anchor.id) ?? drawn.anchor };
   }
 
+  /** The tracks that may be drawn. */
+  private shown(): Track[] {
+    return [...this.tracks.values()].filter((track) => this.floor.shows(this.current(track).anchor));
+  }
+
+  private hasFloors(): boolean {
+    return [...this.tracks.values()].some((track) => hasFloor(this.current(track).anchor));
+  }
+
+  /** Drops the tracks of all floors, or only those of other floors. */
+  private dropFloors(ofAll: boolean): void {
+    for (const [id, track] of this.tracks) {
+      const { anchor } = this.current(track);
+      if (ofAll ? hasFloor(anchor) : this.floor.excludes(anchor)) this.tracks.delete(id);
+    }
+    if (!this.hasFloors()) this.floor.restartClimb();
+    this.update([]);
+  }
+
   /** The freshest first, and of those the nearest. */
-  private ranked(): Resolved[] {
-    return [...this.tracks.values()].sort((a, b) => b.frame - a.frame || a.distanceM - b.distanceM).map((track) => this.current(track));
+  private ranked(tracks = this.shown()): Resolved[] {
+    return tracks.sort((a, b) => b.frame - a.frame || a.distanceM - b.distanceM).map((track) => this.current(track));
   }
 }
 
@@ -112,6 +168,15 @@ function place(anchor: Anchor, ranked: Resolved[]): Linked | undefined {
   return undefined;
 }
 
-function anchorsOf({ anchors, linked }: LocalizeResponse): Anchor[] {
-  return [...anchors.filter(({ trusted }) => trusted), ...linked].flatMap(({ anchor }) => anchor ?? []);
+function hasFloor({ tags }: Anchor): boolean {
+  return floorsOf(tags).length > 0;
+}
+
+/** Whether a pose is trusted, or would be on its anchor's floor. */
+export function isSure({ trusted, needsFloor }: LocalizedAnchor): boolean {
+  return trusted || needsFloor === true;
+}
+
+function anchorsOf({ anchors, linked, linkedNeedingFloor = [] }: LocalizeResponse): Anchor[] {
+  return [...anchors.filter(isSure), ...linked, ...linkedNeedingFloor].flatMap(({ anchor }) => anchor ?? []);
 }

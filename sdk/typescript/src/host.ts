@@ -3,6 +3,7 @@
 import type { Anchor, BuildMapResponse, MapSummary, Observation } from "./api.gen.js";
 import type { Client, WriteOptions } from "./client.js";
 import { anchorOf } from "./error.js";
+import { type AnchorToHost, withFloorTag } from "./floor.js";
 import { type AnyFrame, copyToSend } from "./frames.js";
 import { plain, type XrPose } from "./poses.js";
 import type { CallOptions, Init } from "./transport.js";
@@ -62,9 +63,9 @@ export async function storeExtendedMap(client: Client, id: string, built: BuildM
 }
 
 export async function host(
-  client: Client, given: AnyFrame[], at: XrPose, anchor: Init<Anchor>, { requestId, onProgress, ...options }: HostOptions,
+  client: Client, given: AnyFrame[], at: XrPose, wanted: AnchorToHost, { requestId, onProgress, ...options }: HostOptions,
 ): Promise<Hosted> {
-  const trackingFromAnchor = plain(at);
+  const [anchor, trackingFromAnchor] = [withFloorTag(wanted), plain(at)];
   const frames = await encode(client, given, onProgress);
   const response = await client.call("HostAnchor", { anchor, frames, trackingFromAnchor, requestId }, options);
   return { anchor: anchorOf(response), summary: response.summary as MapSummary };

@@ -11,6 +11,7 @@ export { Device, type DeviceMode, type DeviceOptions, type Downloaded, type Down
 export type { BuildOptions, BuiltMap } from "./device-host.js";
 export type { DeviceModule, ModuleInstance } from "./device-module.js";
 export { AnchorholdError } from "./error.js";
+export type { AnchorToHost } from "./floor.js";
 export type { Linked } from "./found.js";
 export {
   type AnyFrame, type Frame, frameFromView, type Intrinsics, intrinsicsFromProjection, type JpegFrame, type PhoneOrientation, shrink,

@@ -2,7 +2,8 @@ import type { Anchor, LocalizeMiss, LocalizeRequest, LocalizeResponse, LocalPose
 import type { Client } from "./client.js";
 import type { Device } from "./device.js";
 import { AnchorholdError } from "./error.js";
-import { Found, type Linked } from "./found.js";
+import { Floor, floorName } from "./floor.js";
+import { Found, isSure, type Linked } from "./found.js";
 import { type AnyFrame, copyToSend, shrinkToSend } from "./frames.js";
 import { compose, fromOffset, inverse, plain, type XrPose } from "./poses.js";
 import { type Plan, Schedule } from "./schedule.js";
@@ -11,7 +12,7 @@ import { sessionFile } from "./session.js";
 import type { Resolved } from "./track.js";
 import type { CallOptions, Init } from "./transport.js";
 
-/** Where to look: `anchors`, `position` or `radio`, and a `filter`. */
+/** Where to look: `anchors`, `position` or `radio`, and a `filter`. A `floor` is as a first `setFloor`. */
 export type ResolverQuery = Omit<Init<LocalizeRequest>, "observation">;
 
 export interface ResolverOptions {
@@ -48,18 +49,19 @@ const SKIP_IDS_MAX = 256;
 /** For a result whose links do not fit a response, so many anchors are listed, within this distance. */
 const LISTED_MAX = 1000;
 const LINKED_RADIUS_M = 300;
-const ABSENT: MissReason[] = ["MISS_REASON_ANCHOR_NOT_FOUND", "MISS_REASON_NO_LANDMARK_MAP"];
+/** The data format from which nodes take a `floor`. */
+const FLOOR_FORMAT = 10;
+const ABSENT: MissReason[] = ["MISS_REASON_ANCHOR_NOT_FOUND", "MISS_REASON_NO_LANDMARK_MAP", "MISS_REASON_OTHER_FLOOR"];
 /** Misses that a larger frame would get too. */
 const SIZE_IS_IRRELEVANT: MissReason[] = [...ABSENT, "MISS_REASON_NO_CANDIDATES", "MISS_REASON_DESCRIPTOR_KIND", "MISS_REASON_INVALID_FRAME"];
 
 /** All that `reset` forgets. */
 export class State {
-  readonly found = new Found();
   /** By id, all anchors that were found, also those that are gone since. */
   readonly seen = new Map<string, Anchor>();
   /** By id, the results of refreshes that left anchors out. The next refresh skips them. */
   readonly round = new Map<string, Anchor>();
-  /** The ids and aliases that name no anchor with a map. Only refreshes ask for them. */
+  /** The ids and aliases that name no anchor with a map on this floor. Only refreshes ask for them. */
   readonly absent = new Set<string>();
   /** Whether the last search by position or radio ids had no candidate left. */
   isExhausted = false;
@@ -67,7 +69,19 @@ export class State {
   frames: AnyFrame[] = [];
   inFlight: AbortController | undefined;
 
-  constructor(readonly schedule: Schedule) {}
+  constructor(readonly schedule: Schedule, readonly found: Found) {}
+
+  /** Looks again for all that is not found. What earlier frames have given is void if it `hasLeft` a floor. */
+  searchAnew(hasLeft: boolean): void {
+    for (const id of this.seen.keys()) if (!this.found.tracks.has(id)) this.seen.delete(id);
+    this.round.clear();
+    this.absent.clear();
+    this.isExhausted = false;
+    this.schedule.ask();
+    if (!hasLeft) return;
+    this.inFlight?.abort();
+    this.search = new SearchState();
+  }
 
   /** The anchors that a search skips. */
   settled(): Map<string, Anchor> {
@@ -91,7 +105,7 @@ export class Resolver {
 
   constructor(private readonly client: Client, protected readonly query: ResolverQuery, options: ResolverOptions) {
     this.options = { ...options };
-    this.state = this.newState();
+    this.state = this.newState(query.floor === undefined || query.floor === "" ? undefined : floorName(query.floor));
   }
 
   /** Of each anchor found so far, the best of its last trusted results that agree. */
@@ -104,9 +118,10 @@ export class Resolver {
     return this.state.found.linked();
   }
 
-  /** Whether it has found all its ids that exist or, by position or radio, has an anchor and the last frame added none. */
+  /** Whether it has found all its ids that exist or, by position or radio, has an anchor and the last frame added none. It is false while it needs a floor. */
   get resting(): boolean {
     const { found, seen, absent, schedule } = this.state;
+    if (found.needsFloor) return false;
     const ids = this.idsBut(seen, absent);
     return ids ? ids.length === 0 && seen.size + absent.size > 0 : found.tracks.size > 0 && !schedule.hasAdded;
   }
@@ -116,10 +131,26 @@ export class Resolver {
     return this.hint === "done" ? 1 : this.state.search.progress;
   }
 
-  /** What the user should do next. It is `done` with all its ids that exist or, by position or radio, with an anchor. */
+  /** What the user should do next. It is `done` with all its ids that exist on its floor or, by position or radio, with an anchor. */
   get hint(): ResolverHint {
-    const isDone = this.query.anchors ? this.resting : this.state.found.tracks.size > 0;
+    if (this.state.found.needsFloor) return "choose_floor";
+    const isDone = this.query.anchors ? this.resting : this.anchors.length > 0;
     return isDone ? "done" : this.state.search.hint;
+  }
+
+  /** The floor that the user has named, in lower case. It is forgotten once the camera has risen or fallen by 2 m. */
+  get floor(): string | null {
+    return this.state.found.floor.name ?? null;
+  }
+
+  /**
+   * Names the floor that the user is on, such as "3", or forgets it. Anchors with a floor are drawn only on theirs.
+   * Those that were recognized before the first name are drawn at once.
+   */
+  setFloor(floor: string | null): void {
+    const [name, before] = [floor === null ? null : floorName(floor), this.floor];
+    this.state.found.setFloor(name ?? undefined);
+    if (name !== before) this.state.searchAnew(before !== null);
   }
 
   /** Where to draw an anchor from elsewhere, such as a mirror, if it is one of `anchors` or is linked to one, or by `placeBySpace`. */
@@ -167,7 +198,7 @@ export class Resolver {
     return sessionFile(this.state.frames);
   }
 
-  /** Forgets all results, and drops the frame in flight. Call it when the reference space is reset. */
+  /** Forgets all results and the floor, and drops the frame in flight. Call it when the reference space is reset. */
   reset(): void {
     this.state.inFlight?.abort();
     [this.state, this.misses, this.warnings] = [this.newState(), [], new Map<string, string>()];
@@ -206,9 +237,10 @@ export class Resolver {
     return (this.options.clockMs?.() ?? performance.now()) / 1000;
   }
 
-  /** Asks a node about the frame, or about `keypoints` in its place. */
+  /** Asks a node about the frame, or about `keypoints` in its place. The floor is left out until the cluster is finalized. */
   protected async ask({ query }: Question, frame: AnyFrame, options: CallOptions, keypoints?: Init<Observation>): Promise<LocalizeResponse> {
-    return this.client.call("Localize", { ...query, observation: keypoints ?? await this.client.observation(frame) }, options);
+    const floor = query.floor && await this.client.hasFormat(FLOOR_FORMAT, options) ? query.floor : undefined;
+    return this.client.call("Localize", { ...query, floor, observation: keypoints ?? await this.client.observation(frame) }, options);
   }
 
   /** Learns which of these anchors still exist. */
@@ -216,14 +248,16 @@ export class Resolver {
     if (ids.length > 0) found.update((await this.client.call("BatchGetAnchors", { ids, read: this.query.read }, options)).results);
   }
 
-  private newState(): State {
+  private newState(floor?: string): State {
     const { searchIntervalMs = SEARCH_INTERVAL_MS, restIntervalMs = REST_INTERVAL_MS } = this.options;
     if (!(searchIntervalMs >= 0 && restIntervalMs >= 0)) throw new RangeError("searchIntervalMs and restIntervalMs must be 0 or more");
-    return new State(new Schedule(searchIntervalMs / 1000, restIntervalMs / 1000, this.query.anchors !== undefined));
+    const schedule = new Schedule(searchIntervalMs / 1000, restIntervalMs / 1000, this.query.anchors !== undefined);
+    return new State(schedule, new Found(new Floor(floor, this.query.filter)));
   }
 
   protected plan(pose: XrPose): Plan | undefined {
     const { state } = this;
+    if (state.found.moveTo(pose.position.y, state.inFlight !== undefined)) state.searchAnew(true);
     if (state.inFlight) return undefined;
     const [tracks, ids] = [[...state.found.tracks.values()], this.idsBut(state.settled(), state.absent)];
     const hasAnchors = tracks.length > 0;
@@ -244,7 +278,7 @@ export class Resolver {
     if (plan.isSearch && (!plan.isRefresh || state.found.tracks.size === 0)) state.search.advise(response);
     const outcome = { ...state.found.keep(response, plan.pose), isCut };
     if (outcome.hasJumped) state.search = new SearchState();
-    const trusted = response.anchors.flatMap(({ anchor, trusted }) => (anchor && trusted ? [anchor] : []));
+    const trusted = response.anchors.filter(isSure).flatMap(({ anchor }) => anchor ?? []);
     for (const anchor of trusted) state.seen.set(anchor.id, anchor);
     if (plan.isSearch) state.isExhausted = response.misses.some(({ reason }) => reason === "MISS_REASON_NO_CANDIDATES");
     if (plan.isRefresh) state.absent.clear();
@@ -274,7 +308,7 @@ export class Resolver {
   ): Promise<LocalizeResponse> {
     const given = this.query.skipIds ?? [];
     const skipIds = [...given, ...(ids ? [] : skipped.keys())].slice(0, Math.max(SKIP_IDS_MAX, given.length));
-    const added = { skipIds, omitInliers: true, includeLinked: this.query.includeLinked ?? true };
+    const added = { skipIds, floor: state.found.floor.name, omitInliers: true, includeLinked: this.query.includeLinked ?? true };
     const prior = ids && (this.query.anchors ? { anchors: { ids } } : { anchors: { ids }, position: undefined, radio: undefined });
     const [query, { isSearch }, { search }] = [{ ...this.query, ...prior, ...added }, plan, state];
     const call = (sized: AnyFrame): Promise<LocalizeResponse> => {
@@ -330,6 +364,6 @@ function asInResponses(name: string): string {
 }
 
 function needsLargerFrame({ anchors, misses }: LocalizeResponse): boolean {
-  if (anchors.length > 0) return !anchors.some(({ trusted }) => trusted);
+  if (anchors.length > 0) return !anchors.some(isSure);
   return misses.some(({ reason }) => !SIZE_IS_IRRELEVANT.includes(reason));
 }

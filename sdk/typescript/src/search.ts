@@ -1,9 +1,10 @@
 // What a resolver carries from one response to the next request, and what it tells the user meanwhile.
 
 import type { LocalizeResponse } from "./api.gen.js";
+import { isSure } from "./found.js";
 
 /** What the user can do so that an anchor is found. */
-export type ResolverHint = "look_around" | "move_closer" | "move_sideways" | "done";
+export type ResolverHint = "look_around" | "move_closer" | "move_sideways" | "choose_floor" | "done";
 
 /** The fields of a request that join its frame to the earlier ones. */
 export interface Carried {
@@ -44,7 +45,7 @@ export class SearchState {
 
 /** For frames that cannot add evidence. */
 function estimate({ anchors, misses }: LocalizeResponse): [ResolverHint, number] {
-  const untrusted = anchors.filter(({ trusted }) => !trusted);
+  const untrusted = anchors.filter((it) => !isSure(it));
   const inliers = Math.max(0, ...(untrusted.length > 0 ? untrusted : misses).map((it) => it.inliers));
   const progress = Math.min(inliers / ESTIMATE_INLIERS, ESTIMATE_MAX);
   if (untrusted.length > 0) return ["move_sideways", progress];

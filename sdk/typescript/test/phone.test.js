@@ -29,10 +29,45 @@ test("frames are sent as JPEG if they have one or there is an encoder", async (t
 
 test("the image is copied before anything is awaited", async (t) => {
   const [{ client, requests }, frame] = [await scripted(t, [{ ...FOUND, ...ANCHOR }]), { ...frameAt(0), pixels: Buffer.alloc(4) }];
-  const calls = [client.resolver({}).add(frame), client.host([frame], ORIGIN, {})];
+  const calls = [client.resolver({}).add(frame), client.host([frame], ORIGIN, { floor: null })];
   frame.pixels.fill(9);
   await Promise.all(calls);
   assert.deepEqual(requests.map(({ body }) => [...fromBase64((body.observation ?? body.frames[0]).pixels)]), [[0, 0, 0, 0], [0, 0, 0, 0]]);
+});
+
+test("hosting needs a floor or none, and stores a floor as a tag", async (t) => {
+  const { client, requests } = await scripted(t, [ANCHOR]);
+  const host = (anchor) => client.host([frameAt(0)], ORIGIN, anchor);
+  await assert.rejects(host({}), /floor: "3" in a building .* floor: null outdoors/);
+  for (const floor of [" ", 3, "floor:3", "ü".repeat(30)]) await assert.rejects(host({ floor }), /such as "3"/);
+  await assert.rejects(host({ floor: null, tags: ["floor:3"] }), /write floor: "3"/);
+  for (const anchor of [{ floor: null }, { floor: " B1", tags: ["door"] }, { floor: "b1", tags: ["Floor:B1"] }, { tags: ["floor:3"] }]) await host(anchor);
+  assert.deepEqual(requests.map(({ body }) => body.anchor), [{}, { tags: ["door", "floor:b1"] }, { tags: ["Floor:B1"] }, { tags: ["floor:3"] }]);
+});
+
+test("a resolver checks the floor itself, and sends it once the cluster is finalized", async (t) => {
+  const on = (id) => ({ anchor: { id, tags: [`floor:${id}`], links: [] }, trusted: true, trackingFromAnchor: ORIGIN, inliers: 9 });
+  const both = localized({ anchors: [on("3"), on("4")] });
+  const { client, requests } = await scripted(t, [{ features: ["format-9"] }, both, { features: ["format-10"] }, both]);
+  const resolver = client.resolver({ floor: "3" });
+  for (let frame = 0; frame < 2; frame++) {
+    resolver.refresh();
+    assert.deepEqual((await resolver.add(frameAt(0))).map(({ anchor }) => anchor.id), ["3"]);
+  }
+  assert.deepEqual(requests.filter(({ method }) => method === "Localize").map(({ body }) => body.floor), [undefined, "3"]);
+});
+
+test("a frame in flight is dropped when the camera climbs", async (t) => {
+  let arrived;
+  const hanging = new Promise((resolve) => (arrived = resolve));
+  const resolver = (await scripted(t, [arrived])).client.resolver({});
+  const adding = resolver.add(frameAt(0));
+  const response = await hanging;
+  resolver.wants({ ...ORIGIN, position: { x: 0, y: 3, z: 0 } });
+  response.end(JSON.stringify(localized({ anchors: [{ anchor: { id: "a", tags: ["floor:3"], links: [] }, needsFloor: true, trackingFromAnchor: ORIGIN }] })));
+  await adding;
+  resolver.setFloor("3");
+  assert.deepEqual(resolver.anchors, []);
 });
 
 test("a large body is compressed", async (t) => {
@@ -47,7 +82,7 @@ test("hosting is one call, and it and other calls get time for its upload", asyn
   const noise = () => crypto.getRandomValues(new Uint8Array(64_000));
   const { client, requests } = await scripted(t, [BROKEN, arrived, {}], { timeoutMs: undefined, encodeJpeg: noise });
   const reports = [];
-  const hosting = client.host(Array(16).fill(frameAt(0, 960)), ORIGIN, {}, { requestId: "id", onProgress: (it) => reports.push(it) });
+  const hosting = client.host(Array(16).fill(frameAt(0, 960)), ORIGIN, { floor: null }, { requestId: "id", onProgress: (it) => reports.push(it) });
   const response = await hanging;
   await client.call("Localize", {});
   response.end(JSON.stringify(ANCHOR));
@@ -119,7 +154,7 @@ test("a full capture fits a message as raw pixels", async (t) => {
       const frame = frameAt(step / 5, side);
       capture.add({ ...frame, camera: { ...frame.camera, fx: side / 3, fy: side / 3 } });
     }
-    await client.host(capture.frames, ORIGIN, {});
+    await client.host(capture.frames, ORIGIN, { floor: null });
     const { body } = requests.pop();
     assert.equal(body.frames.filter(({ pixels }) => pixels).length, 64);
     assert.ok(Math.max(JSON.stringify(body).length, capture.record().length) < 16 << 20);

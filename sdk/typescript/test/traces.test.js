@@ -3,7 +3,9 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { Capture } from "../dist/index.js";
+import { Capture, link } from "../dist/index.js";
+import { Floor } from "../dist/floor.js";
+import { Found } from "../dist/found.js";
 import { Schedule } from "../dist/schedule.js";
 import { SearchState } from "../dist/search.js";
 import { Track } from "../dist/track.js";
@@ -83,13 +85,33 @@ test("a capture follows its trace", () => {
   });
 });
 
+test("floors follow their trace", () => {
+  let found;
+  check("floor", (number, has) => {
+    const text = (key) => (has(key) ? `${number(key)}` : undefined);
+    const tags = (...keys) => keys.filter(has).map((key) => `floor:${number(key)}`);
+    const anchor = { id: text("id"), tags: tags("floor", "also"), links: [] };
+    if (has("new")) found = new Found(new Floor(text("floor"), { tagsAll: tags("filter") }));
+    if (has("set")) found.setFloor(text("floor"));
+    if (has("read")) found.update([{ id: anchor.id, anchor }]);
+    if (has("up_mm")) found.moveTo(number("up_mm") / 1000, has("waiting"));
+    if (has("see")) {
+      const notes = has("note") ? [{ anchor: { id: text("note"), tags: [], links: [link(anchor, poseAt(0, 0), poseAt(100, 0))] } }] : [];
+      const anchors = [{ anchor, trackingFromAnchor: poseAt(0, 0), inliers: 0, trusted: !has("needs") && !has("untrusted"), needsFloor: has("needs") }];
+      found.keep({ anchors, linked: [], [has("needs") ? "linkedNeedingFloor" : "linked"]: notes }, poseAt(0, 0));
+    }
+    const ids = (all) => `[${all.map((it) => it.anchor.id).sort()}]`;
+    return [found.floor.name ?? "-", ids(found.anchors()), ids(found.linked()), found.needsFloor];
+  });
+});
+
 test("hints follow their trace", () => {
   check("hint", (number, has) => {
     const search = new SearchState();
     search.advise({
       anchors: ["trusted", "untrusted"].filter(has).map((it) => ({ trusted: it === "trusted", inliers: number(it) })),
       misses: [{ inliers: number("missed") }],
-      hint: `RESOLVE_HINT_${["UNSPECIFIED", "LOOK_AROUND", "MOVE_CLOSER", "MOVE_SIDEWAYS", "NEWER"][number("hint")]}`,
+      hint: `RESOLVE_HINT_${["UNSPECIFIED", "LOOK_AROUND", "MOVE_CLOSER", "MOVE_SIDEWAYS"][number("hint")] ?? "NEWER"}`,
       progress: number("progress") / 1000,
     });
     return [search.hint, Math.round(1000 * search.progress)];

@@ -33,7 +33,7 @@ async fn host_floors(client: &Client) -> [[String; 2]; 2] {
     let above = client.host_anchor(request).await.unwrap().anchor.unwrap();
     let with_note = async |id: String| {
         let note = v1::Anchor { links: vec![link(&id, origin, origin)], ..place() };
-        [id, client.create_anchor(note).await.unwrap().id]
+        [id, client.create_anchor(note).await.unwrap().anchor.unwrap().id]
     };
     [with_note(below.id).await, with_note(above.id).await]
 }

@@ -38,7 +38,7 @@ public sealed class SharedAnchor : MonoBehaviour
     private double anchorRetryAtS;
     private bool needsRescan;
     // A call that may have created the anchor.
-    private (Api.Anchor Anchor, string RequestId)? unsettled;
+    private (Api.Anchor Anchor, Floor Floor, string RequestId)? unsettled;
     private Task errorPause = Task.CompletedTask;
 
     /// <summary>Null before StartCapture, after hosting, and once tracking was lost too early in the scan.</summary>
@@ -57,11 +57,15 @@ public sealed class SharedAnchor : MonoBehaviour
         (CaptureHint.LookAtAnchor, _) => "Keep the marker in view.",
         (CaptureHint.MoveSideways, _) => "Walk sideways around the marker.",
         (CaptureHint.Done, _) => Capture.NeedsSurroundings ? "Now walk on and look around the room." : "",
+        (_, ResolverHint.ChooseFloor) => "Which floor are you on?",
         (_, ResolverHint.LookAround) => "Look around.",
         (_, ResolverHint.MoveCloser) => "Move closer to what you see.",
         (_, ResolverHint.MoveSideways) => "Step aside, and show more of the room.",
         _ => "",
     };
+
+    /// <summary>Whether to ask the user for the floor. Give the answer to SetFloor.</summary>
+    public bool NeedsFloor => resolver?.Hint == ResolverHint.ChooseFloor;
 
     private static bool IsTracking => ARSession.state == ARSessionState.SessionTracking;
 
@@ -83,19 +87,21 @@ public sealed class SharedAnchor : MonoBehaviour
     }
 
     /// <summary>Call it when Progress is 1, and best when Hint is empty too. If it fails, the frames stay, and another call creates no second anchor.</summary>
-    public async Task<string> HostAsync(double latitude, double longitude)
+    /// <remarks>Pass Floor.Named("3") in a building with several floors, or Floor.None outdoors and on a single level.</remarks>
+    public async Task<string> HostAsync(double latitude, double longitude, Floor floor)
     {
         var frames = Capture?.Frames ?? throw new InvalidOperationException("call StartCapture first, and again after tracking was lost");
         var anchor = unsettled?.Anchor ?? new Api.Anchor { Pose = new() { Geo = new() { LatitudeDeg = latitude, LongitudeDeg = longitude } } };
+        floor = unsettled?.Floor ?? floor;
         try
         {
-            var hosted = await client.HostAsync(frames, placed, anchor, new HostOptions { RequestId = unsettled?.RequestId }, destroyed.Token);
+            var hosted = await client.HostAsync(frames, placed, anchor, floor, new HostOptions { RequestId = unsettled?.RequestId }, destroyed.Token);
             (Capture, unsettled, needsRescan) = (null, null, false);
             return hosted.Anchor.Id;
         }
         catch (AnchorholdException error) when (error.OutcomeUnknown)
         {
-            unsettled = (anchor, error.RequestId);
+            unsettled = (anchor, floor, error.RequestId);
             throw;
         }
     }
@@ -106,6 +112,9 @@ public sealed class SharedAnchor : MonoBehaviour
         resolver = client.CreateResolver(new() { Anchors = new() { Ids = { id } } });
         (IsResolved, needsRescan) = (false, false);
     }
+
+    /// <summary>Call it after Resolve with the floor that the user is on, and again after a lift.</summary>
+    public void SetFloor(string floor) => resolver?.SetFloor(floor);
 
     private void Awake()
     {

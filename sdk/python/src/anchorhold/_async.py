@@ -180,7 +180,22 @@ class AsyncResolver:
 
     def wants(self, tracking_from_camera: Transform | Array) -> bool:
         """As `Resolver.wants`. False while a frame is localized."""
-        return not self._busy.locked() and self._resolver.wants(tracking_from_camera)
+        if self._busy.locked():
+            return False
+        is_wanted = self._resolver.wants(tracking_from_camera)
+        # A climb drops anchors.
+        self._publish(self._resolver)
+        return is_wanted
+
+    @property
+    def floor(self) -> str | None:
+        """As `Resolver.floor`."""
+        return self._resolver.floor
+
+    def set_floor(self, floor: str | None) -> None:
+        """As `Resolver.set_floor`."""
+        self._resolver.set_floor(floor)
+        self._publish(self._resolver)
 
     def pose_of(self, anchor: Anchor) -> Transform | None:
         """As `Resolver.pose_of`."""
@@ -213,13 +228,16 @@ class AsyncResolver:
     def _add(self, resolver: Resolver, busy: threading.Lock, frame: Frame) -> None:
         if busy.acquire(blocking=False):
             try:
-                best = resolver.add(frame)
-                with self._publishing:
-                    if resolver is self._resolver:
-                        self.best = best
-                        self.anchors, self.last_result = resolver.anchors, resolver.last_result
+                resolver.add(frame)
             finally:
+                self._publish(resolver)
                 busy.release()
+
+    def _publish(self, resolver: Resolver) -> None:
+        with self._publishing:
+            if resolver is self._resolver:
+                self.best = resolver.best
+                self.anchors, self.last_result = resolver.anchors, resolver.last_result
 
 
 class AsyncWatch(AsyncIterator[Event]):

@@ -1,7 +1,6 @@
 """The client and its sessions. Its base classes have one method for each call of the data API."""
 
 import os
-import re
 from collections.abc import Iterable
 from datetime import timedelta
 from typing import Literal, TypeVar
@@ -15,8 +14,7 @@ from anchorhold._nodes import Nodes
 from anchorhold._query_calls import QueryCalls
 from anchorhold._session import SessionState
 from anchorhold._token_calls import TokenCalls
-from anchorhold._transport import TIMEOUT_S_MAX, Call, Transport
-from anchorhold.admin.v1.cluster_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
+from anchorhold._transport import TIMEOUT_S_MAX, Transport
 
 __all__ = ["Client", "RequestId", "Session", "_written"]
 
@@ -77,20 +75,6 @@ class Client(LocalizationCalls, AnchorCalls, QueryCalls, TokenCalls):
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._calls.transport.nodes.addresses()})"
-
-    def has_format(self, format: int) -> bool:
-        """Whether the cluster is finalized for this data format, or for a later one.
-
-        A cluster keeps its format, so a node is asked only until it has said yes.
-        """
-        transport = self._calls.transport
-        if transport.cluster.format < _check.integer("format", format):
-            method, request = "ClusterService/GetServerInfo", GetServerInfoRequest()
-            info = Call(transport).unary(method, request, GetServerInfoResponse, "admin.v1")
-            listed = (re.fullmatch(r"format-(\d+)", feature) for feature in info.features)
-            formats = [int(it[1]) for it in listed if it]
-            transport.cluster.format = max([transport.cluster.format, *formats])
-        return format <= transport.cluster.format
 
     def session(
         self,

@@ -30,6 +30,7 @@ from anchorhold._errors import (
     PermissionDenied,
     ResourceExhausted,
 )
+from anchorhold._floor import GivenFloor, Required, tags_on
 from anchorhold._hosting import Axes, Frame, Hosted, MapSummary
 from anchorhold._library import Header, Instance
 from anchorhold._localization import Array, Localization, Transform
@@ -289,6 +290,7 @@ class Device:
         tracking_from_anchor: Transform | Array,
         pose: Pose,
         *,
+        floor: GivenFloor = Required.FLOOR,
         axes: Axes = "opencv",
         request_id: RequestId = None,
         on_progress: Progress = None,
@@ -300,13 +302,15 @@ class Device:
         map, unless the mode is `keypoints`.
         """
         clears, given = self._clears, (frames, tracking_from_anchor)
+        fields["tags"] = tags_on(floor, fields.get("tags", ()))
         if self.mode != "follow":
             new = NewAnchor(pose, **fields)
             built = self.build_map(
                 *given, axes=axes, request_id=request_id, on_progress=on_progress
             )
             return self._send(built, _anchor_to_host(new), clears)
-        hosted = self._client.host(*given, pose, axes=axes, request_id=request_id, **fields)
+        fields |= {"floor": floor, "axes": axes, "request_id": request_id}
+        hosted = self._client.host(*given, pose, **fields)
         query = pb.LocalizeRequest(anchors={"ids": [hosted.anchor.id]})
         fetching = threading.Thread(target=self._fetch, args=[query, clears], daemon=True)
         fetching.start()
@@ -327,7 +331,9 @@ class Device:
         built = self._build(frames, tracking_from_anchor, axes, on_progress)
         return BuiltMap(json.dumps({**MessageToDict(built), "requestId": named}))
 
-    def host_map(self, built: BuiltMap, pose: Pose, **fields: Any) -> Hosted:
+    def host_map(
+        self, built: BuiltMap, pose: Pose, *, floor: GivenFloor = Required.FLOOR, **fields: Any
+    ) -> Hosted:
         """Creates an anchor with a built map. Other arguments are those of `Client.host`.
 
         Repeat it until it succeeds: that creates one anchor. `built` keeps the pose and accuracy
@@ -335,6 +341,7 @@ class Device:
         of the given ones.
         """
         built = _check.instance("built", built, BuiltMap)
+        fields["tags"] = tags_on(floor, fields.get("tags", ()))
         anchor, earlier = _anchor_to_host(NewAnchor(pose, **fields)), built._anchor
         if earlier is None:
             built._anchor = anchor
@@ -435,7 +442,7 @@ class Device:
         if self.mode == "keypoints":
             seen = self._instance.call("extract", request=MessageToDict(request.observation))
             request.observation.CopyFrom(ParseDict(seen["response"], pb.Observation(), True))
-            return self._client._localize(request)
+            return self._client._localize(request, checks_floor=True)
         clears = self._clears
         fallback = fallback if self._may_reach_node else "never"
         own = self._instance.call("localize", request=MessageToDict(request), fallback=fallback)
@@ -444,7 +451,7 @@ class Device:
             response = ParseDict(own["response"], pb.LocalizeResponse(), True)
             return _localization.read_response(response)
         note_node_call()
-        result = self._client._localize(request)
+        result = self._client._localize(request, checks_floor=True)
         found = [it.anchor.id for it in result.anchors if it.trusted]
         if ids := [id for id in found if id not in self._mapped]:
             query = pb.LocalizeRequest(anchors={"ids": ids}, linked_filter=request.linked_filter)

@@ -234,6 +234,15 @@ def sensor(frame: Frame, axes: Axes) -> tuple[Transform, Vector | None]:
     )
 
 
+def up_of(frame: Frame, axes: Axes) -> Vector | None:
+    """The unit vector against gravity in the tracking frame, if a frame tells it."""
+    pose, gravity = sensor(frame, axes)
+    if gravity is None or not (length := math.hypot(*gravity)):
+        return None
+    x, y, z = _rigid.rotate(pose.orientation, gravity)
+    return -x / length, -y / length, -z / length
+
+
 def observation(frame: Frame, axes: Axes) -> pb.Observation:
     pose, gravity = sensor(_check.instance("frame", frame, Frame), axes)
     if sum(it is not None for it in (frame.pixels, frame.jpeg, frame.keypoints)) != 1:

@@ -26,7 +26,9 @@ if TYPE_CHECKING:
 Array: TypeAlias = Any
 """A NumPy array, or anything that `numpy.asarray` takes."""
 DescriptorKind: TypeAlias = Literal["sift", "root_sift", "orb"]
-ResolverHint: TypeAlias = Literal["look_around", "move_closer", "move_sideways", "done"]
+ResolverHint: TypeAlias = Literal[
+    "look_around", "move_closer", "move_sideways", "choose_floor", "done"
+]
 
 _MAP_FORMAT = "anchorhold.landmarks/1"
 _MAP_BYTES_MAX = 1 << 20
@@ -127,6 +129,7 @@ class LocalizedAnchor:
         warning: Why the pose is not trusted, and what to do. Empty if it is trusted.
         descriptor_kind: The part of the map in which the pose was found: "root_sift", "orb" or
             "aliked_t16".
+        needs_floor: Whether it is untrusted only because the request did not name its floor.
     """
 
     anchor: Anchor
@@ -144,6 +147,12 @@ class LocalizedAnchor:
     inliers: int = 0
     warning: str = ""
     descriptor_kind: str = ""
+    needs_floor: bool = False
+
+    @property
+    def _is_sure(self) -> bool:
+        """Whether it is trusted, or would be on its anchor's floor."""
+        return self.trusted or self.needs_floor
 
 
 @dataclass(frozen=True)
@@ -182,6 +191,7 @@ class Localization:
         complete: Whether every shard with candidates answered in time.
         linked: With `include_linked`: up to 100 anchors one link away from a trusted result.
         linked_truncated: Whether there may be more of them.
+        linked_needing_floor: As `linked`, for the results with `needs_floor`.
     """
 
     anchors: list[LocalizedAnchor]
@@ -191,6 +201,7 @@ class Localization:
     complete: bool
     linked: list[LinkedAnchor] = field(default_factory=list)
     linked_truncated: bool = False
+    linked_needing_floor: list[LinkedAnchor] = field(default_factory=list)
     # Only the requests of a `Resolver` get these. The evidence is no field, because `asdict` would
     # return its bytes, which JSON cannot hold.
     _evidence = b""
@@ -341,7 +352,13 @@ def _read_found(found: pb.LocalizedAnchor) -> LocalizedAnchor:
         inliers=found.inliers,
         warning=found.warning,
         descriptor_kind=_KIND_NAMES.get(found.descriptor_kind, ""),
+        needs_floor=found.needs_floor,
     )
+
+
+def _read_linked(linked: pb.LinkedAnchor) -> LinkedAnchor:
+    pose = _read_transform(linked.tracking_from_anchor)
+    return LinkedAnchor(_wire.read_anchor(linked.anchor), linked.via_anchor_id, pose)
 
 
 def read_response(response: pb.LocalizeResponse) -> Localization:
@@ -359,15 +376,9 @@ def read_response(response: pb.LocalizeResponse) -> Localization:
         candidates=response.candidates,
         truncated=response.truncated,
         complete=response.complete,
-        linked=[
-            LinkedAnchor(
-                _wire.read_anchor(it.anchor),
-                it.via_anchor_id,
-                _read_transform(it.tracking_from_anchor),
-            )
-            for it in response.linked
-        ],
+        linked=[_read_linked(it) for it in response.linked],
         linked_truncated=response.linked_truncated,
+        linked_needing_floor=[_read_linked(it) for it in response.linked_needing_floor],
         _progress=response.progress,
         _hint=_HINTS.get(response.hint),
     )

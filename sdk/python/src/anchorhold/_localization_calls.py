@@ -3,8 +3,10 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 
-from anchorhold import _check, _hosting, _jpeg, _localization, _localize_request, _wire
+from anchorhold import _check, _floor, _hosting, _jpeg, _localization, _localize_request, _wire
 from anchorhold._anchor_calls import AnchorCalls, RequestId, _written
+from anchorhold._errors import FailedPrecondition
+from anchorhold._floor import GivenFloor, Required
 from anchorhold._hosting import Axes, Frame, Hosted, HostProgress
 from anchorhold._localization import Array, Camera, DescriptorKind, Localization, Transform
 from anchorhold._types import (
@@ -43,6 +45,7 @@ class LocalizationCalls(AnchorCalls):
         pixel_offset: float | None = None,
         skip_ids: Iterable[AnchorRef] = (),
         omit_inliers: bool = False,
+        floor: str | None = None,
     ) -> Localization:
         """Finds a camera's pose from what OpenCV's `detectAndCompute` returns. Needs NumPy.
 
@@ -60,12 +63,13 @@ class LocalizationCalls(AnchorCalls):
             skip_ids: Up to 256 anchors that are not searched, such as those found already.
             omit_inliers: Leaves `inlier_keypoints` and `inlier_landmarks` empty, which are most of
                 a response.
+            floor: The floor that the camera is on. An anchor with a floor is trusted only on it.
         """
         request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
         seen = _localization.observation(
             keypoints, descriptors, camera, kind, pixel_offset, gravity
         )
-        request = _localize_request.complete(request, seen, filter, skip_ids, omit_inliers)
+        request = _localize_request.complete(request, seen, filter, skip_ids, omit_inliers, floor)
         return self._localize(request)
 
     def localize_frame(
@@ -85,6 +89,7 @@ class LocalizationCalls(AnchorCalls):
         include_linked: bool = False,
         first_search_only: bool = False,
         linked_filter: Filter | None = None,
+        floor: str | None = None,
     ) -> Localization:
         """As `localize`, for one tracked frame. `Resolver` does this for a whole session.
 
@@ -100,10 +105,24 @@ class LocalizationCalls(AnchorCalls):
             include_linked=include_linked,
             first_search_only=first_search_only,
             linked_filter=linked_filter,
+            floor=floor,
         )
         return self._localize(request)
 
-    def _localize(self, request: localization_service_pb2.LocalizeRequest) -> Localization:
+    def _localize(
+        self, request: localization_service_pb2.LocalizeRequest, *, checks_floor: bool = False
+    ) -> Localization:
+        """A caller that `checks_floor` itself gets an answer before the cluster is finalized."""
+        # Release 0.8.0 would ignore it, and trust the anchors of other floors.
+        if request.floor and not self.has_format(_floor.FORMAT):
+            if not checks_floor:
+                raise FailedPrecondition(
+                    "floor cannot be used until the upgrade is finalized: upgrade all nodes, then "
+                    "run `anchorhold cluster finalize`",
+                    code="FAILED_PRECONDITION",
+                    reason="NOT_FINALIZED",
+                )
+            request.ClearField("floor")
         self._encode([request.observation])
         method, reply = "LocalizationService/Localize", localization_service_pb2.LocalizeResponse
         return _localization.read_response(self._calls.read(method, request, reply))
@@ -114,6 +133,7 @@ class LocalizationCalls(AnchorCalls):
         tracking_from_anchor: Transform | Array,
         pose: Pose,
         *,
+        floor: GivenFloor = Required.FLOOR,
         axes: Axes = "opencv",
         alias: str | None = None,
         tags: Sequence[str] = (),
@@ -136,6 +156,8 @@ class LocalizationCalls(AnchorCalls):
             tracking_from_anchor: Where the user put the anchor: a `Transform` or a 4 x 4 matrix.
             pose: Roughly where it is in the world. It and the rest are as in `create_anchor`. An
                 orientation that is left out is set upright, if the frames have gravity.
+            floor: Required: a name such as "3", or `None` outdoors and on a single level. It is
+                stored as the tag `floor:3`, and resolvers then draw the anchor only on that floor.
             axes: Of the frames' cameras: `opengl` (y up, z backward) for ARKit, ARCore and WebXR.
                 Their sessions have y up; in any other, give each frame its `gravity`.
         """
@@ -143,7 +165,7 @@ class LocalizationCalls(AnchorCalls):
         new = NewAnchor(
             pose,
             alias=alias,
-            tags=_check.texts("tags", tags),
+            tags=_floor.tags_on(floor, tags),
             properties=properties,
             accuracy=accuracy,
             quality=quality,

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 
 from anchorhold import _check, _hosting, _localization, _wire
+from anchorhold._floor import floor_name
 from anchorhold._hosting import Axes, Frame
 from anchorhold._types import AnchorRef, Filter, Heights, LatLon, LocalXY
 from anchorhold.v1 import localization_service_pb2 as pb
@@ -14,6 +15,7 @@ def complete(
     filter: Filter | None,
     skip_ids: Iterable[AnchorRef],
     omit_inliers: bool,
+    floor: str | None,
 ) -> pb.LocalizeRequest:
     """Adds the rest to a request that says where to look."""
     request.MergeFrom(
@@ -22,6 +24,7 @@ def complete(
             filter=_wire.anchor_filter(filter),
             skip_ids=[_wire.anchor_id(anchor) for anchor in _check.items("skip_ids", skip_ids)],
             omit_inliers=_check.instance("omit_inliers", omit_inliers, bool),
+            floor=None if floor is None else floor_name(floor),
         )
     )
     return request
@@ -43,9 +46,11 @@ def of_frame(
     include_linked: bool = False,
     first_search_only: bool = False,
     linked_filter: Filter | None = None,
+    floor: str | None = None,
 ) -> pb.LocalizeRequest:
     request = _localization.request(near, anchors, radio, accuracy_m, range_m, heights)
     request.include_linked = _check.instance("include_linked", include_linked, bool)
     request.first_search_only = _check.instance("first_search_only", first_search_only, bool)
     request.MergeFrom(pb.LocalizeRequest(linked_filter=_wire.anchor_filter(linked_filter)))
-    return complete(request, _hosting.observation(frame, axes), filter, skip_ids, omit_inliers)
+    seen = _hosting.observation(frame, axes)
+    return complete(request, seen, filter, skip_ids, omit_inliers, floor)

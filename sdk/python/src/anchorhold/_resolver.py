@@ -18,6 +18,7 @@ from anchorhold._background import BackgroundFrame, note_node_call
 from anchorhold._client import Client
 from anchorhold._device import Device, Fallback
 from anchorhold._errors import AnchorholdError
+from anchorhold._floor import Floor, floor_name
 from anchorhold._found import Found
 from anchorhold._hosting import Axes, Frame
 from anchorhold._localization import (
@@ -28,6 +29,7 @@ from anchorhold._localization import (
     ResolverHint,
     Transform,
 )
+from anchorhold._rigid import Vector
 from anchorhold._schedule import Needs, Plan, Schedule
 from anchorhold._search import NEAR_MISS_INLIERS, SearchState
 from anchorhold._track import inliers
@@ -59,7 +61,7 @@ _SKIP_IDS_MAX = 256
 # For a result whose links do not fit a response, so many anchors are listed, within this distance.
 _LISTED_MAX = 1000
 _LINKED_RADIUS_M = 300
-_ABSENT = {"ANCHOR_NOT_FOUND", "NO_LANDMARK_MAP"}
+_ABSENT = {"ANCHOR_NOT_FOUND", "NO_LANDMARK_MAP", "OTHER_FLOOR"}
 # Misses that a larger frame would get too.
 _SIZE_IS_IRRELEVANT = {*_ABSENT, "NO_CANDIDATES", "DESCRIPTOR_KIND", "INVALID_FRAME"}
 
@@ -69,12 +71,12 @@ class _State:
     """All that `reset` forgets. It is replaced, so a call in flight writes to the old one."""
 
     schedule: Schedule
-    found: Found = field(default_factory=Found)
+    found: Found
     search: SearchState = field(default_factory=SearchState)
     # By id, all anchors that were found, also those that are gone since. Other threads read it and
     # `absent`, so they are replaced and never changed.
     seen: Mapping[str, Anchor] = field(default_factory=dict)
-    # The ids and aliases that name no anchor with a map. Only refreshes ask for them.
+    # The ids and aliases that name no anchor with a map on this floor. Only refreshes ask for them.
     absent: frozenset[str] = frozenset()
     # By id, the results of refreshes that left anchors out. The next refresh skips them.
     round: dict[str, Anchor] = field(default_factory=dict)
@@ -85,6 +87,10 @@ class _State:
     last_time_s: float = -math.inf
     frames: deque[Frame] = field(default_factory=partial(deque, maxlen=_FRAMES_KEPT))
     background: BackgroundFrame | None = None
+    # Against gravity, by the last frame.
+    up: Vector | None = None
+    # A frame's result is void if this has risen since it was sent.
+    floors_left: int = 0
 
     @property
     def is_in_flight(self) -> bool:
@@ -93,6 +99,18 @@ class _State:
     def refresh(self) -> None:
         self.schedule.ask()
         self.search = SearchState()
+
+    def move_to(self, pose: Transform) -> None:
+        if self.up and self.found.move_to(pose.position, self.up, self.is_in_flight):
+            self.search_anew(has_left=True)
+
+    def search_anew(self, has_left: bool) -> None:
+        """Looks again for all that is not found. It drops the evidence if it `has_left` a floor."""
+        self.seen, self.absent, self.round = self.found.tracked(), frozenset(), {}
+        self.is_exhausted = False
+        self.schedule.ask()
+        if has_left:
+            self.search, self.floors_left = SearchState(), self.floors_left + 1
 
     def settled(self) -> Mapping[str, Anchor]:
         """The anchors that a search skips."""
@@ -117,6 +135,7 @@ class Resolver:
         clock: For a recording: gives the time of the current frame in seconds.
         device: Resolves on this device, as its mode says.
         keep_frames: Keeps the last 32 frames that were localized, for `record`.
+        floor: As a first `set_floor`.
     """
 
     def __init__(
@@ -139,6 +158,7 @@ class Resolver:
         linked_filter: Filter | None = None,
         device: Device | None = None,
         keep_frames: bool = False,
+        floor: str | None = None,
     ) -> None:
         self._client, self._clock, self._linked_filter = client, clock, linked_filter
         self._device = device and _check.instance("device", device, Device)
@@ -161,11 +181,13 @@ class Resolver:
         self._include_linked = _check.instance("include_linked", include_linked, bool)
         self._place_by_space = _check.instance("place_by_space", place_by_space, bool)
         self.reset()
+        self.set_floor(floor)
 
     def wants(self, tracking_from_camera: Transform | Array) -> bool:
         """Whether `add` would send a frame with this pose."""
         pose = _hosting.transform("tracking_from_camera", tracking_from_camera)
         state = self._current_state()
+        state.move_to(pose)
         return self._plan(pose, state) is not None or self._due_prior(state) is not None
 
     def add(self, frame: Frame) -> LocalizedAnchor | None:
@@ -175,7 +197,9 @@ class Resolver:
         a node goes on after this has returned, and its failure is in `device.error`.
         """
         state, device = self._current_state(), self._device
-        if plan := self._plan(_hosting.pose_of(frame), state):
+        pose, state.up = _hosting.pose_of(frame), _hosting.up_of(frame, self._axes) or state.up
+        state.move_to(pose)
+        if plan := self._plan(pose, state):
             send = partial(self._try, self._take(frame, state), _longer_side(frame), plan, state)
             if device and device._can_replace_node:
                 wait_s = _FOLLOWING_WAIT_S if self._followed_ids(state) else _HOLDING_WAIT_S
@@ -207,12 +231,34 @@ class Resolver:
         self._state.refresh()
 
     def reset(self) -> None:
-        """Forgets all results, also that of a frame which another thread has in flight.
+        """Forgets the floor and all results, also that of a frame that another thread has sent.
 
         Call it when the tracking session is reset.
         """
         intervals_s = self._search_interval_s, self._rest_interval_s
-        self._state = _State(Schedule(*intervals_s, is_by_ids=self._ids is not None))
+        schedule = Schedule(*intervals_s, is_by_ids=self._ids is not None)
+        filter = _wire.anchor_filter(self._filter)
+        floor = Floor(filter_tags=[*filter.tags_all, *filter.tags_any] if filter else ())
+        self._state = _State(schedule, Found(floor))
+
+    def set_floor(self, floor: str | None) -> None:
+        """Names the floor that the user is on, such as "3", or forgets it.
+
+        Anchors with a floor are drawn only on theirs. Those that were recognized before the first
+        name are drawn at once.
+        """
+        state, before = self._state, self.floor
+        state.found.set_floor(None if floor is None else floor_name(floor))
+        if self.floor != before:
+            state.search_anew(has_left=before is not None)
+
+    @property
+    def floor(self) -> str | None:
+        """The floor that the user has named, in lower case.
+
+        It is forgotten once the camera has risen or fallen by 2 m, which takes frames with gravity.
+        """
+        return self._state.found.floor.name
 
     def pose_of(self, anchor: Anchor) -> Transform | None:
         """Where to draw an anchor, as from a mirror, if it is in `anchors` or is linked to one.
@@ -264,9 +310,12 @@ class Resolver:
     def resting(self) -> bool:
         """Whether it has found all its ids that exist.
 
-        By position or radio: whether it has an anchor, and the last frame added none.
+        By position or radio: whether it has an anchor, and the last frame added none. It is false
+        while it needs a floor.
         """
         state = self._state
+        if state.found.needs_floor:
+            return False
         if self._ids is None:
             return len(state.found) > 0 and not state.schedule.has_added
         return bool(state.seen or state.absent) and not self._ids_but(state.seen, state.absent)
@@ -280,9 +329,11 @@ class Resolver:
     def hint(self) -> ResolverHint:
         """What the user should do next.
 
-        It is "done" with all its ids that exist or, by position or radio, with an anchor.
+        It is "done" with all its ids that exist on its floor or, by position or radio, an anchor.
         """
-        is_done = len(self._state.found) > 0 if self._ids is None else self.resting
+        if self._state.found.needs_floor:
+            return "choose_floor"
+        is_done = bool(self.anchors) if self._ids is None else self.resting
         return "done" if is_done else self._state.search.hint
 
     def _time_s(self) -> float:
@@ -300,7 +351,7 @@ class Resolver:
 
     def _followed_ids(self, state: _State) -> list[str]:
         device = self._device
-        return [id for id in state.found.anchors() if device and device.has_map(id)][:_IDS_MAX]
+        return [id for id in state.found.tracked() if device and device.has_map(id)][:_IDS_MAX]
 
     def _due_prior(self, state: _State) -> dict[str, Any] | None:
         """What the device is to localize now, between the frames of the schedule.
@@ -328,11 +379,14 @@ class Resolver:
         self, frame: Frame, fallback: Fallback, search: SearchState, time_s: float, **options: Any
     ) -> Localization:
         device = self._device
-        options |= {"axes": self._axes, "filter": self._filter}
+        options |= {"axes": self._axes, "filter": self._filter, "floor": self.floor}
         options |= {"include_linked": self._include_linked, "linked_filter": self._linked_filter}
         request = _localize_request.of_frame(frame, **options)
         request.time_s, request.evidence = time_s, search.take_evidence()
-        result = device._localize(request, fallback) if device else self._client._localize(request)
+        if device:
+            result = device._localize(request, fallback)
+        else:
+            result = self._client._localize(request, checks_floor=True)
         search.evidence = result._evidence
         return result
 
@@ -356,14 +410,17 @@ class Resolver:
         ids = self._ids_for(plan, skipped, state)
         if plan.is_refresh or not plan.is_search:
             state.last_time_s = plan.time
+        floors_left = state.floors_left
         result = state.last_result = self._localize(frame, given_side_px, plan, ids, skipped, state)
+        if state.floors_left != floors_left:
+            return
         # The hint of a refresh may be about an anchor that is found already.
         if plan.is_search and not (plan.is_refresh and state.found):
             state.search.advise(result)
         outcome = state.found.keep(result, plan.pose)._replace(is_cut=result.truncated)
         if outcome.has_jumped:
             state.search = SearchState()
-        trusted = {it.anchor.id: it.anchor for it in result.anchors if it.trusted}
+        trusted = {it.anchor.id: it.anchor for it in result.anchors if it._is_sure}
         state.seen = {**state.seen, **trusted}
         absent = (_as_in_responses(it.anchor_id) for it in result.misses if it.reason in _ABSENT)
         state.absent = frozenset(absent).union(() if plan.is_refresh else state.absent)
@@ -379,7 +436,7 @@ class Resolver:
         state.found.update({**listed, **self._read(others)})
         if any(it.reason == "NOT_TRIED" for it in result.misses):
             # An anchor that went with its map on the device still exists, so the search goes on.
-            state.seen = {id: it.anchor for id, it in state.found.anchors().items()}
+            state.seen = state.found.tracked()
 
     def _ids_for(
         self, plan: Plan, skipped: Mapping[str, Anchor], state: _State
@@ -391,7 +448,7 @@ class Resolver:
             return self._ids_but(skipped, () if plan.is_refresh else state.absent)
         if plan.is_search or len(state.found) > _IDS_MAX:
             return None
-        return [id for id in state.found.anchors() if id not in skipped] or None
+        return [id for id in state.found.tracked() if id not in skipped] or None
 
     def _list_linked(self, anchors: Iterable[Anchor]) -> dict[str, Anchor]:
         """All anchors that link to these. A listing that fails does not fail the frame."""
@@ -483,7 +540,7 @@ def _as_in_responses(name: str | None) -> str:
 
 def _needs_larger_frame(result: Localization) -> bool:
     if result.anchors:
-        return not any(it.trusted for it in result.anchors)
+        return not any(it._is_sure for it in result.anchors)
     return any(miss.reason not in _SIZE_IS_IRRELEVANT for miss in result.misses)
 
 

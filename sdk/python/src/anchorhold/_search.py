@@ -31,7 +31,7 @@ class SearchState:
             return
         # The frame cannot add evidence.
         inliers = max((it.inliers for it in result.misses), default=0)
-        if untrusted := [it.inliers for it in result.anchors if not it.trusted]:
+        if untrusted := [it.inliers for it in result.anchors if not it._is_sure]:
             self.hint, inliers = "move_sideways", max(untrusted)
         elif inliers >= NEAR_MISS_INLIERS:
             self.hint = "move_closer"
