@@ -96,7 +96,7 @@ async function plan(page: Page, demo: Demo, client: Client, frames: Frame[]): Pr
     const { position: { x, y, z }, orientation } = compose(SPACE_FROM_ROOM, at);
     return { local: { space: 7, xM: x, yM: y, zM: z, orientation } };
   };
-  const { anchor } = await client.host(frames, TAPPED, { pose: inSpace(TAPPED), properties: { name: "Plant" } });
+  const { anchor } = await client.host(frames, TAPPED, { pose: inSpace(TAPPED), floor: null, properties: { name: "Plant" } });
   for (const [name, position] of Object.entries(NOTES)) {
     const at = { ...TAPPED, position };
     await client.createAnchor({ pose: inSpace(at), properties: { name }, links: [link(anchor, TAPPED, at)] });
@@ -116,7 +116,7 @@ const demo = await startDemo(`latitude,longitude\n${rows.join("")}`);
 try {
   const connect = (): Client => new Client({ endpoints: demo.nodes.map((it) => `http://${it.client_address}`), token: demo.apiKey });
   const pose = { geo: { latitudeDeg: 47.3769, longitudeDeg: 8.5417 } };
-  const { anchor } = await connect().host(frames, TAPPED, { pose, properties: { note: "Water me on Fridays" } });
+  const { anchor } = await connect().host(frames, TAPPED, { pose, floor: null, properties: { note: "Water me on Fridays" } });
   const browser = await launchBrowser();
   await plan(await browser.newPage({ viewport: { width: 1000, height: 680 }, reducedMotion: "reduce" }), demo, connect(), frames);
   await demo.run("zone", "kill", "b");

@@ -10,6 +10,8 @@ import type { Found } from "./search.js";
 
 type Photo = NonNullable<Found["photo"]>;
 
+const NEEDS_FLOOR = "like floors look the same. Search for the photo's floor, as by tag:floor:3, and choose the photo again";
+
 /** `localized` is the result for the selected anchor. */
 export function photoResult({ preview: { url, size }, misses }: Photo, localized: LocalizedAnchor | undefined): HTMLElement {
   const at = localized && anchorPixel(localized);
@@ -27,7 +29,8 @@ export function drawnCamera({ anchorFromCamera, focalLengthPx }: LocalizedAnchor
 }
 
 function cameraFacts(localized: LocalizedAnchor, [width]: Xy): HTMLElement {
-  const { anchorFromCamera, cameraPose, trusted, warning, inlierKeypoints, rmsErrorPx, focalLengthPx, descriptorKind } = localized;
+  const { anchorFromCamera, cameraPose, trusted, inlierKeypoints, rmsErrorPx, focalLengthPx, descriptorKind } = localized;
+  const warning = localized.needsFloor ? NEEDS_FLOOR : localized.warning;
   const at = xyzOf(anchorFromCamera?.position);
   return facts([
     ["Pose", trusted ? el("strong.good", "Trusted") : el("span", el("strong.warn", "Not trusted. "), warning !== "" && sentence(warning))],

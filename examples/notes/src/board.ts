@@ -6,7 +6,6 @@
 
 import { type Anchor, Capture, type Client, type Device, type Frame, link, type Link, type Mirror, type Resolved, type Resolver, type ResolverHint, type Vector3, type XrPose } from "anchorhold";
 import { messageOf, reasonOf } from "./errors.js";
-import { floorTag, isOnFloor, likeliestFloor } from "./floors.js";
 import { newAlias, type NewAnchor, Outbox, type Unsent } from "./outbox.js";
 import { distance, type View } from "./view.js";
 
@@ -83,10 +82,10 @@ export class Board {
   readonly outbox: Outbox;
   items: Item[] = [];
   /** Set while the user walks around a new place. */
-  scan: { at: Vector3; capture: Capture } | undefined;
+  scan: { at: Vector3; capture: Capture; floor: string | null } | undefined;
   deletesInFlight = 0;
-  /** The tag of the floor that the user has given. New places get only this, never a guess. */
-  private givenFloor: string | undefined;
+  /** Whether the user has named a floor, and so is in a building that has several. */
+  private usesFloors = false;
   /** By alias: where the user has put places and notes in this reference space. It stands in until the camera finds their place. */
   private readonly placedAt = new Map<string, Vector3>();
   /** Keeps the surroundings from before the user adds a place. Nothing of it is sent until then. */
@@ -134,10 +133,10 @@ export class Board {
 
   /** The places that the camera has found on this floor, and that still exist. */
   get found(): Resolved[] {
-    return this.resolver.anchors.filter(({ anchor }) => this.anchors.has(anchor.id) && !this.isOnAnotherFloor(anchor));
+    return this.resolver.anchors.filter(({ anchor }) => this.anchors.has(anchor.id));
   }
 
-  /** How the search goes. The resolver is done with any place, even one that is hidden. */
+  /** How the search goes. The resolver is done with any place, even one that was deleted since. */
   get searchStatus(): { hint: ResolverHint; progress: number } {
     const { hint, progress } = this.resolver;
     return hint === "done" && this.found.length === 0 ? { hint: "look_around", progress: 0 } : { hint, progress };
@@ -145,7 +144,14 @@ export class Board {
 
   /** Whether there is a place to look for. */
   get hasPlaces(): boolean {
-    return [...this.anchors.values()].some((anchor) => isPlace(anchor) && isOnFloor(anchor, this.givenFloor));
+    const { floor } = this.resolver;
+    const mayBeHere = ({ tags }: Anchor): boolean => !floor || tags.includes(`floor:${floor}`) || !tags.some((tag) => tag.startsWith("floor:"));
+    return [...this.anchors.values()].some((anchor) => isPlace(anchor) && mayBeHere(anchor));
+  }
+
+  /** Whether to ask the user: a place with a floor is recognized, or the resolver has forgotten the floor, as after stairs. */
+  get needsFloor(): boolean {
+    return !this.resolver.floor && (this.usesFloors || this.resolver.hint === "choose_floor");
   }
 
   /** The places that can take a note, with their poses. */
@@ -155,7 +161,7 @@ export class Board {
     const isInDoubt = [...this.framesInFlight.values()].some((jumps) => jumps !== this.jumps);
     return this.items.flatMap((item) => {
       if (isInDoubt && !this.placedAt.has(item.anchor.alias)) return [];
-      const pose = item.isPlace && !item.unsent?.problem && !this.isOnAnotherFloor(item.anchor) && this.currentPoseOf(item);
+      const pose = item.isPlace && !item.unsent?.problem && this.currentPoseOf(item);
       return pose ? { anchor: item.anchor, pose } : [];
     });
   }
@@ -167,7 +173,7 @@ export class Board {
 
   /** Where to draw a place or a note. The resolver learns later than the mirror that a place is gone. */
   poseOf(item: Item): XrPose | undefined {
-    return item.isOrphan || this.isOnAnotherFloor(item.anchor) ? undefined : this.currentPoseOf(item) ?? this.stalePoses.get(keyOf(item));
+    return item.isOrphan ? undefined : this.currentPoseOf(item) ?? this.stalePoses.get(keyOf(item));
   }
 
   /** Takes a new fix. The search starts anew if the fix leaves its area, or is far better. */
@@ -221,7 +227,8 @@ export class Board {
     }
     if (capture.hint === "done" && !capture.needsSurroundings) this.hostPlace();
     if (capture.interruptions > interruptions) this.noteJump();
-    if (!this.scan && this.mayFind() && this.resolver.wants(view.pose)) this.resolve(read());
+    // The resolver gets every pose, so that it notices stairs.
+    if (this.resolver.wants(view.pose) && !this.scan && this.mayFind()) this.resolve(read());
   }
 
   reset(): void {
@@ -233,11 +240,14 @@ export class Board {
     this.resolver.reset();
   }
 
-  /** Call it after stairs or a lift, also without a name: the old floor's results and frames would stay. */
+  /** Takes the user's floor, or none for an empty name. Unless that answers the resolver, they have changed floors, and all begins anew. */
   changeFloor(name: string): void {
-    this.givenFloor = floorTag(name);
-    this.scan = undefined;
-    this.reset();
+    this.usesFloors = name !== "";
+    if (!name || this.resolver.hint !== "choose_floor") {
+      this.scan = undefined;
+      this.reset();
+    }
+    this.resolver.setFloor(name || null);
   }
 
   /** The backend gives no more tokens. */
@@ -256,7 +266,7 @@ export class Board {
 
   startScan(at: Vector3): void {
     this.nextCapture.place(upright(at));
-    this.scan = { at, capture: this.nextCapture };
+    this.scan = { at, capture: this.nextCapture, floor: this.resolver.floor };
     this.nextCapture = new Capture();
   }
 
@@ -269,10 +279,9 @@ export class Board {
 
   hostPlace(): void {
     if (!this.scan) return;
-    const [{ at, capture }, { accuracyM, ...geo }] = [this.scan, this.here];
+    const [{ at, capture, floor }, { accuracyM, ...geo }] = [this.scan, this.here];
     this.endScan();
-    const tags = this.givenFloor ? [TAG, this.givenFloor] : [TAG];
-    this.create(at, { tags, pose: { geo }, accuracy: { horizontalM: accuracyM } }, { frames: capture.frames, at: upright(at) });
+    this.create(at, { pose: { geo }, accuracy: { horizontalM: accuracyM } }, { place: { frames: capture.frames, at: upright(at) }, floor });
   }
 
   /** Links a point to the nearest place, if there is one. That needs no right, so the place may be another user's. */
@@ -323,12 +332,6 @@ export class Board {
     });
   }
 
-  /** A note is on the floor of its place. */
-  private isOnAnotherFloor({ id, links }: Item["anchor"]): boolean {
-    const place = this.anchors.get(links[0]?.anchorId ?? id);
-    return !!place && !isOnFloor(place, this.givenFloor ?? likeliestFloor(this.resolver.anchors));
-  }
-
   private currentPoseOf({ anchor }: Item): XrPose | undefined {
     const placed = this.placedAt.get(anchor.alias);
     // The resolver needs only the id and the links.
@@ -338,8 +341,7 @@ export class Board {
   private keepStalePoses(): void {
     for (const item of this.items) {
       const pose = this.currentPoseOf(item);
-      if (this.isOnAnotherFloor(item.anchor)) this.forgetPose(item);
-      else if (pose) this.stalePoses.set(keyOf(item), pose);
+      if (pose) this.stalePoses.set(keyOf(item), pose);
     }
   }
 
@@ -365,15 +367,17 @@ export class Board {
   /** A search that has found nothing keeps its frame in flight, or jumps could starve it on a slow link. */
   private findAgain(): void {
     this.keepStalePoses();
-    if (this.resolver.anchors.length > 0) this.resolver.reset();
-    else this.resolver.refresh();
+    const { anchors, hint, floor } = this.resolver;
+    if (anchors.length === 0 && hint !== "choose_floor") return this.resolver.refresh();
+    this.resolver.reset();
+    this.resolver.setFloor(floor);
   }
 
   /** The stored anchor comes back through the mirror, as other users' anchors do. */
-  private create(at: Vector3, fields: Partial<NewAnchor>, place?: Unsent["place"]): void {
+  private create(at: Vector3, fields: Partial<NewAnchor>, scanned?: Pick<Unsent, "place" | "floor">): void {
     const anchor = { alias: newAlias(), tags: [TAG], properties: {}, links: [], audience: [], ...fields };
     this.placedAt.set(anchor.alias, at);
-    void this.outbox.add({ anchor, place });
+    void this.outbox.add({ anchor, ...scanned });
   }
 
   /** Whether the user was blocked or erased. */

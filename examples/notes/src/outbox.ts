@@ -3,7 +3,7 @@
 // Each has a random alias, and the cluster refuses a second anchor with the same alias. So each is created once, even if
 // an answer is lost or two tabs send it. A request id would ensure that for only 15 minutes.
 
-import { type Anchor, type AnyFrame, type BuiltMap, type Client, type Device, type Init, sleep, type XrPose } from "anchorhold";
+import { type Anchor, type AnchorToHost, type AnyFrame, type BuiltMap, type Client, type Device, type Init, sleep, type XrPose } from "anchorhold";
 import { isTemporary, messageOf, reasonOf } from "./errors.js";
 
 /** A link to a place that has no id yet names it as `alias:…`. */
@@ -13,6 +13,8 @@ export interface Unsent {
   anchor: NewAnchor;
   /** Only for a place: its frames, or the map that the device has built from them. */
   place?: { frames: AnyFrame[]; at: XrPose } | BuiltMap;
+  /** Only for a place. An entry of release 0.8.0 has its floor as a tag instead. */
+  floor?: string | null;
   /** Why it was refused. It then waits for the user. */
   problem?: string;
   /** The cluster may have it. */
@@ -163,7 +165,7 @@ export class Outbox {
     // Another tab may have sent or deleted it.
     const stored = this.unstored.has(entry) ? entry : await this.transact((table) => table.get(alias) as IDBRequest<Unsent | undefined>).catch(() => entry);
     if (!stored) return true;
-    const { anchor, place, wasTried, isWithdrawn } = stored;
+    const { anchor, place, floor, wasTried, isWithdrawn } = stored;
     if (isWithdrawn) {
       await this.client.deleteAnchor(`alias:${alias}`, { signal }).catch(ignoring("ANCHOR_NOT_FOUND"));
     } else if (!this.listener.isOnline()) {
@@ -177,12 +179,13 @@ export class Outbox {
     } else if (!place) {
       await this.sendNote(anchor, signal);
     } else if (!this.listener.hasArrived(alias)) {
-      await this.sendPlace(anchor, place, signal).catch(ignoring(...CREATED_BEFORE));
+      const tagged = anchor.tags.find((tag) => tag.startsWith("floor:"))?.slice("floor:".length);
+      await this.sendPlace({ ...anchor, floor: floor ?? tagged ?? null }, place, signal).catch(ignoring(...CREATED_BEFORE));
     }
     return true;
   }
 
-  private async sendPlace(anchor: NewAnchor, place: NonNullable<Unsent["place"]>, signal: AbortSignal): Promise<void> {
+  private async sendPlace(anchor: AnchorToHost, place: NonNullable<Unsent["place"]>, signal: AbortSignal): Promise<void> {
     const [{ client, device }, options] = [this, { signal, timeoutMs: SEND_TIMEOUT_MS }];
     const hosted = await ("frames" in place ? (device ?? client).host(place.frames, place.at, anchor, options) : device?.hostMap(place, anchor, options));
     if (!hosted) throw new Error("The device module has not loaded. Reload the page.");

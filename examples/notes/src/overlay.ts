@@ -16,6 +16,7 @@ const SEARCH_HINTS: Record<ResolverHint, string> = {
   look_around: "Look around: there is a place nearby.",
   move_closer: "Move closer to what you see.",
   move_sideways: "Almost there. Step aside, and show more of the room.",
+  choose_floor: "Which floor are you on? Tap “Floor?” at the top.",
   done: "Looking for the place…",
 };
 const LOST_HINT = "Move the phone slowly, until it knows where it is.";
@@ -50,17 +51,13 @@ export class Overlay implements CameraListener {
       else setText("message", "The place is gone. Your text is kept for the next note.");
       this.draft(undefined);
     };
-    const takeFloor = (): void => {
-      const name = inputById("floor").value.trim();
-      board.changeFloor(name);
-      setText("given-floor", name ? `Floor ${name}` : "Floor?");
-      this.draft(undefined);
-    };
     byId("change-floor").onsubmit = (event) => {
       event.preventDefault();
-      takeFloor();
+      board.changeFloor(inputById("floor").value.trim());
+      this.draft(undefined);
+      this.showFloor();
     };
-    takeFloor();
+    this.draft(undefined);
     board.list();
     this.onView(undefined, 0);
   }
@@ -81,6 +78,7 @@ export class Overlay implements CameraListener {
     }
     moveTo(byId("aim"), view, board.scan?.at ?? this.draftAt?.at ?? this.aim);
     setText("hint", this.hint(view));
+    this.showFloor();
     setText("coarse", fixWarning(board.here));
     const progress = board.scan?.capture.progress ?? 0;
     byId("progress").setAttribute("value", String(progress));
@@ -89,7 +87,7 @@ export class Overlay implements CameraListener {
     byId("scan").hidden = !board.scan;
     byId("actions").hidden = !!board.scan || !!this.draftAt;
     byId("save-place").toggleAttribute("disabled", progress < PROGRESS_MIN);
-    byId("add-place").toggleAttribute("disabled", !this.aim || board.outbox.isFull);
+    byId("add-place").toggleAttribute("disabled", !this.aim || board.outbox.isFull || board.needsFloor);
     byId("add-note").toggleAttribute("disabled", !this.aim || board.outbox.isFull || board.places.length === 0);
   };
 
@@ -121,11 +119,17 @@ export class Overlay implements CameraListener {
     }
     if (isSavingPlace) return mirror.live ? "Saving the place…" : "Saving the place when the network is back.";
     if (!view) return LOST_HINT;
+    if (this.board.needsFloor) return SEARCH_HINTS.choose_floor;
     if (found.length > 0) return this.draftAt ? "The note goes to the marked spot." : "Aim at where a note should go.";
     if (!hasPlaces) return "Aim at a surface with a pattern, and add a place.";
     // Until something is recognized, a warning may tell why.
     const [warning] = searchStatus.hint === "look_around" ? [...resolver.warnings.values()] : [];
     return warning ?? SEARCH_HINTS[searchStatus.hint];
+  }
+
+  private showFloor(): void {
+    const { floor } = this.board.resolver;
+    setText("given-floor", floor ? `Floor ${floor.toUpperCase()}` : "Floor?");
   }
 
   private draft(at: NoteSpot | undefined): void {

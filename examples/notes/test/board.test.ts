@@ -10,7 +10,7 @@ const AT = { x: 0, y: 0, z: -2 };
 const POSE = { position: AT, orientation: { x: 0, y: 0, z: 0, w: 1 } };
 const ignore = (): undefined => undefined;
 const offline = {
-  resolver: () => ({ anchors: [], poseOf: ignore, refresh: ignore }),
+  resolver: () => ({ anchors: [], poseOf: ignore, refresh: ignore, wants: ignore }),
   mirror: () => ({ anchors: new Map(), live: false }),
 } as unknown as Client;
 
@@ -53,15 +53,17 @@ void test("its pose is forgotten when it is deleted", async () => {
 const placeOn = (id: string, ...tags: string[]): Anchor => ({ id, tags, links: [], featureMap: {} }) as unknown as Anchor;
 
 /** A board whose resolver has found what the test puts into `resolver.anchors`, and ends a frame when the test calls one of `answers`. */
-function onlineBoard(...anchors: Anchor[]): { board: Board; resolver: { anchors: Resolved[] }; answers: (() => void)[] } {
+function onlineBoard(...anchors: Anchor[]): { board: Board; resolver: { anchors: Resolved[]; floor: string | null }; answers: (() => void)[] } {
   const answers: (() => void)[] = [];
   const resolver = {
     anchors: [] as Resolved[],
+    floor: null as string | null,
+    setFloor: (floor: string | null): void => void (resolver.floor = floor),
     poseOf: ({ id, links }: Anchor): XrPose | undefined => resolver.anchors.find(({ anchor }) => anchor.id === (links[0]?.anchorId ?? id))?.pose,
     wants: (): boolean => answers.length === 0,
     add: (): Promise<void> => new Promise((resolve) => answers.push(resolve)),
     refresh: ignore,
-    reset: (): void => void (resolver.anchors = []),
+    reset: (): void => void Object.assign(resolver, { anchors: [], floor: null }),
   };
   let onChange: () => void = ignore;
   const mirror = (_: unknown, listener: () => void): object => {
@@ -95,27 +97,41 @@ void test("no note is offered while a frame from before a jump is in flight, who
   assert.equal(board.places.length, 1);
 });
 
-void test("a place without a floor is drawn and decides nothing, and other floors stay hidden through a jump", () => {
+void test("the floor and its places outlast a jump, but not a change of the floor", () => {
   const places = [placeOn("first", "floor:1"), placeOn("second", "floor:2"), placeOn("any")];
   const notes = places.map(({ id }) => ({ id: `note of ${id}`, tags: [], links: [{ anchorId: id }] }) as unknown as Anchor);
   const { board, resolver } = onlineBoard(...places, ...notes);
   const drawn = (): string => board.items.filter((it) => board.poseOf(it)).map((it) => it.anchor.id).join();
-  resolver.anchors = places.map((anchor, index) => ({ anchor, pose: POSE, inliers: 30 + index }));
+  board.changeFloor("2");
+  resolver.anchors = places.slice(1).map((anchor) => ({ anchor, pose: POSE, inliers: 30 }));
   assert.equal(drawn(), "second,any,note of second,note of any");
   assert.deepEqual(board.places.map((it) => it.anchor.id), ["second", "any"]);
   jump(board);
-  assert.deepEqual([resolver.anchors, drawn()], [[], "second,any,note of second,note of any"]);
+  assert.deepEqual([resolver.anchors, resolver.floor, drawn()], [[], "2", "second,any,note of second,note of any"]);
   board.changeFloor("");
   assert.equal(drawn(), "");
 });
 
-void test("the search goes on while only a place of another floor is found", () => {
-  const [own, other] = [placeOn("own", "floor:1"), placeOn("other", "floor:2")];
-  const { board, resolver } = onlineBoard(own, other);
+void test("the user is asked for the floor when the resolver needs it or has forgotten it, and an answer keeps its results", () => {
+  const anchor = placeOn("own", "floor:1");
+  const { board, resolver } = onlineBoard(anchor);
+  assert.equal(board.needsFloor, false);
+  Object.assign(resolver, { hint: "choose_floor", anchors: [{ anchor, pose: POSE, inliers: 50 }] });
+  assert.equal(board.needsFloor, true);
   board.changeFloor("1");
+  assert.deepEqual([board.needsFloor, board.found.length], [false, 1]);
+  Object.assign(resolver, { hint: "look_around", floor: null });
+  assert.equal(board.needsFloor, true);
+  board.changeFloor("");
+  assert.equal(board.needsFloor, false);
+});
+
+void test("the search goes on while only a deleted place is found", () => {
+  const [own, deleted] = [placeOn("own"), placeOn("deleted")];
+  const { board, resolver } = onlineBoard(own);
   Object.assign(resolver, { hint: "move_closer", progress: 0.4 });
   assert.deepEqual(board.searchStatus, { hint: "move_closer", progress: 0.4 });
-  Object.assign(resolver, { hint: "done", progress: 1, anchors: [{ anchor: other, pose: POSE, inliers: 50 }] });
+  Object.assign(resolver, { hint: "done", progress: 1, anchors: [{ anchor: deleted, pose: POSE, inliers: 50 }] });
   assert.deepEqual(board.searchStatus, { hint: "look_around", progress: 0 });
   resolver.anchors.push({ anchor: own, pose: POSE, inliers: 30 });
   assert.deepEqual(board.searchStatus, { hint: "done", progress: 1 });

@@ -26,7 +26,7 @@ async function open(token: string): Promise<[Client, Device]> {
 const commands = {
   async host(token: string, shots: Shot[], at: XrPose): Promise<{ id: string; progress: number[] }> {
     const [[, device], progress] = [await open(token), [] as number[]];
-    const { anchor } = await device.host(await Promise.all(shots.map(frameOf)), at, { pose: { local: { space: 1 } } }, { onProgress: (it) => progress.push(it) });
+    const { anchor } = await device.host(await Promise.all(shots.map(frameOf)), at, { pose: { local: { space: 1 } }, floor: null }, { onProgress: (it) => progress.push(it) });
     return { id: anchor.id, progress };
   },
 

@@ -1,4 +1,4 @@
-// The rule for floors: in the guide, and in a real tower. `tracking.test.ts` has rendered floors.
+// The floors of a real tower, through the TypeScript SDK. `tracking.test.ts` has rendered floors.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -8,7 +8,6 @@ import { Client, type Frame, type Quaternion, type Vector3 } from "anchorhold";
 import type { Page } from "playwright-core";
 import { launchBrowser, startDemo } from "../../../console/test/demo.js";
 import { product, rotate } from "../../../sdk/typescript/src/poses.js";
-import { isOnFloor, likeliestFloor } from "../src/floors.js";
 import type { Xyz } from "../src/room.js";
 
 type Row = [number, number, number, number];
@@ -18,7 +17,7 @@ interface Visits {
   anchors: { position: Xyz; host: string[] }[];
 }
 interface Floor {
-  tag: string;
+  name: string;
   /** One a second. */
   walk: Frame[];
   ids: string[];
@@ -54,19 +53,14 @@ async function hostFloor(client: Client, page: Page, name: string): Promise<Floo
     const pose = { position: point([a[3], b[3], c[3]]), orientation: product(product(upright, turn), HALF_TURN_ABOUT_X) };
     walk.set(file, { pose, camera: { width, height, fx, fy, cx, cy }, pixels: await decode(page, join(FOLDER, name, file)) });
   }
-  const floor: Floor = { tag: `floor:${name}`, walk: [...walk.values()], ids: [] };
+  const floor: Floor = { name, walk: [...walk.values()], ids: [] };
   for (const { position, host } of anchors) {
     const at = { position: point(position), orientation: unit(0, 0, 0, 1) };
-    const { anchor } = await client.host(host.map((file) => walk.get(file) ?? assert.fail(file)), at, { pose: { geo }, tags: [floor.tag] });
+    const { anchor } = await client.host(host.map((file) => walk.get(file) ?? assert.fail(file)), at, { pose: { geo }, floor: name });
     floor.ids.push(anchor.id);
   }
   return floor;
 }
-
-void test("the guide quotes the app's rule", () => {
-  const rule = readFileSync("src/floors.ts", "utf8").split("quotes the rest of this file.\n")[1] ?? assert.fail("no rule");
-  assert.ok(readFileSync("../../docs/apps/host-and-resolve.md", "utf8").includes(`\`\`\`ts\n${rule}\`\`\``));
-});
 
 if (!FOLDER) console.log("SKIPPED: the floors of a real tower: ANCHORHOLD_FLOORS is not set");
 void test("a walk draws all anchors of its floor, and never one of another", { timeout: 900_000, skip: !FOLDER }, async (context) => {
@@ -77,19 +71,17 @@ void test("a walk draws all anchors of its floor, and never one of another", { t
   const client = new Client({ endpoints: new URL(demo.console_url).origin, token: demo.apiKey, timeoutMs: 120_000 });
   const [page, floors] = [await browser.newPage(), [] as Floor[]];
   for (const name of ["floor09", "floor19", "floor20"]) floors.push(await hostFloor(client, page, name));
-  let [timeMs, hidden] = [0, 0];
+  let timeMs = 0;
   const resolver = client.resolver({ position: { geo, accuracyM: 10 } }, { clockMs: () => timeMs });
-  const drawn = (floor: string | undefined): string[] => resolver.anchors.flatMap(({ anchor }) => (isOnFloor(anchor, floor) ? anchor.id : [])).sort();
-  for (const { tag, walk, ids } of floors) {
+  const drawn = (): string[] => resolver.anchors.map(({ anchor }) => anchor.id).sort();
+  for (const { name, walk, ids } of floors) {
     resolver.reset();
     for (const [index, frame] of walk.entries()) {
       timeMs += 1000;
       await resolver.add(frame);
-      assert.ok(drawn(likeliestFloor(resolver.anchors)).every((id) => ids.includes(id)), `${tag}, frame ${index}`);
+      if (resolver.hint === "choose_floor") resolver.setFloor(name);
+      assert.ok(drawn().every((id) => ids.includes(id)), `${name}, frame ${index}`);
     }
-    for (const floor of [tag, likeliestFloor(resolver.anchors)]) assert.deepEqual(drawn(floor), ids.toSorted());
-    hidden += resolver.anchors.length - ids.length;
+    assert.deepEqual([resolver.floor, drawn()], [name, ids.toSorted()]);
   }
-  context.diagnostic(`the rule hides ${hidden} anchors of other floors`);
-  assert.ok(hidden > 0);
 });

@@ -151,11 +151,11 @@ async function hostUpstairs(): Promise<Anchor> {
   for (const { pixels } of frames) pixels.fill(128, 0.55 * pixels.length);
   const pose = { geo: { latitudeDeg: GPS.latitude, longitudeDeg: GPS.longitude } };
   const at = { position: { x: SPOT[0], y: SPOT[1], z: SPOT[2] }, orientation: { x: 0, y: 0, z: 0, w: 1 } };
-  const { anchor } = await app.client.host(frames, at, { pose, tags: ["notes", "floor:2"], creator: "bob" });
+  const { anchor } = await app.client.host(frames, at, { pose, floor: "2", tags: ["notes"], creator: "bob" });
   return app.client.createAnchor({ pose, tags: ["notes"], properties: { text: "Upstairs" }, links: [link(anchor, at, at)] });
 }
 
-void test("a place gets the user's floor, and only the given or the likeliest floor is drawn", async () => {
+void test("a place gets the user's floor, and only the floor that the user names is drawn", async () => {
   await start("none");
   await changeFloor(" B1 ");
   assert.deepEqual((await host(scan("walker").slice(15, 55)))?.tags, ["floor:b1", "notes"]);
@@ -163,12 +163,20 @@ void test("a place gets the user's floor, and only the given or the likeliest fl
   await shows(page, "summary", "2 places · 1 noteFloor B1");
   await page.evaluate((stop) => phone.look(...stop), FRONT);
   // The first case shows that the other floor's map fits this room too.
-  for (const [floor, pins] of [["2", ["Place by bob", "Upstairs"]], ["b1", ["Place by alice"]], ["3", []], ["", ["Place by alice"]]] as const) {
+  for (const [floor, pins] of [["2", ["Place by bob", "Upstairs"]], ["b1", ["Place by alice"]], ["3", []]] as const) {
     await changeFloor(floor);
     await page.evaluate((stop) => phone.look(...stop), FRONT);
     await shows(page, "#hint", pins.length > 0 ? "Aim at where a note should go" : "add a place");
     assert.deepEqual((await page.locator(".pin:visible").allTextContents()).sort(), pins, floor);
   }
+  await changeFloor("");
+  await page.evaluate((stop) => phone.look(...stop), FRONT);
+  await shows(page, "#hint", "Which floor are you on?");
+  assert.equal(await page.locator(".pin:visible").count(), 0);
+  await changeFloor("b1");
+  await page.evaluate((stop) => phone.look(...stop), FRONT);
+  await shows(page, "#hint", "Aim at where a note should go");
+  assert.deepEqual(await page.locator(".pin:visible").allTextContents(), ["Place by alice"]);
 });
 
 void test("before a tap, at most three images are read in a second", async (context) => {
