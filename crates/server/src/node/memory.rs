@@ -1,7 +1,7 @@
 //! How much memory this node has, and how much of it the state's cache gets.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::config::DiskConfig;
 
@@ -33,27 +33,52 @@ fn machine_bytes(root: &Path) -> Option<u64> {
     total.trim_end_matches("kB").trim().parse::<u64>().ok()?.checked_mul(1_024)
 }
 
-/// The memory limits of this process's cgroup and of those above it, in both versions of cgroups. A container
-/// may have its own cgroup mounted as the top one, which then is the only one that exists.
+/// The memory limits of this process's cgroup and of those above it, in both versions of cgroups. Only
+/// version 1 tells of limits above the top of the mount.
 fn cgroup_limits(root: &Path) -> Vec<u64> {
-    let groups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let mounts = read("proc/self/mountinfo".as_ref());
     let mut limits = Vec::new();
-    for line in groups.lines() {
+    for line in read("proc/self/cgroup".as_ref()).lines() {
         let [_, controllers, group] = Vec::from_iter(line.splitn(3, ':'))[..] else { continue };
-        let (mount, names): (&str, &[&str]) = if controllers.is_empty() {
-            ("sys/fs/cgroup", &["memory.max", "memory.high"])
-        } else if controllers.split(',').any(|it| it == "memory") {
-            ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-        } else {
+        let is_v2 = controllers.is_empty();
+        if !is_v2 && !has_memory(controllers) {
             continue;
-        };
-        for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            let read = |name| fs::read_to_string(root.join(mount).join(group).join(name)).ok();
+        }
+        let (mount, group) = mount_of(&mounts, is_v2, Path::new(group));
+        for group in group.ancestors() {
+            let read = |name| read(&mount.join(group).join(name));
+            let texts = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(read);
+            let stat = read("memory.stat");
+            let above = stat.lines().find_map(|it| it.strip_prefix("hierarchical_memory_limit "));
             // A cgroup without a limit says "max".
-            limits.extend(names.iter().filter_map(|name| read(name)?.trim().parse::<u64>().ok()));
+            let texts = texts.iter().map(String::as_str).chain(above);
+            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
         }
     }
     limits
+}
+
+fn has_memory(controllers: &str) -> bool {
+    controllers.split(',').any(|it| it == "memory")
+}
+
+/// Where a cgroup's hierarchy is mounted, and the cgroup's path below that. A container may have its own
+/// cgroup mounted as the top one. Both paths are relative.
+fn mount_of<'a>(mountinfo: &str, is_v2: bool, group: &'a Path) -> (PathBuf, &'a Path) {
+    // The last mount hides the earlier ones at its place.
+    let found = mountinfo.lines().rev().find_map(|line| {
+        let (mount, system) = line.split_once(" - ")?;
+        let [_, _, _, top, place, ..] = Vec::from_iter(mount.split(' '))[..] else { return None };
+        let [kind, _, options] = Vec::from_iter(system.split(' '))[..] else { return None };
+        let is_it = if is_v2 { kind == "cgroup2" } else { kind == "cgroup" && has_memory(options) };
+        // The names of systemd's units often have backslashes.
+        let unescaped = |path: &str| path.replace(r"\040", " ").replace(r"\134", r"\");
+        let below = group.strip_prefix(unescaped(top)).ok().filter(|_| is_it)?;
+        Some((PathBuf::from(unescaped(place.trim_start_matches('/'))), below))
+    });
+    let usual = if is_v2 { "sys/fs/cgroup" } else { "sys/fs/cgroup/memory" };
+    found.unwrap_or_else(|| (usual.into(), group.strip_prefix("/").unwrap_or(group)))
 }
 
 #[cfg(test)]
@@ -104,5 +129,37 @@ mod tests {
             cache_mib(None, &limited(groups, "sys/fs/cgroup/memory/memory.limit_in_bytes")),
             128
         );
+    }
+
+    #[test]
+    fn a_limit_above_a_container_counts_under_version_1() {
+        let task = [
+            MACHINE,
+            ("proc/self/cgroup", "4:memory:/tasks/one/node\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 4294967296\n"),
+        ];
+        assert_eq!([cache_mib(None, &task[..3]), cache_mib(None, &task)], [512, 128]);
+    }
+
+    #[test]
+    fn a_service_s_cgroup_is_found_below_its_container_s_mount() {
+        for (hierarchy, system, file) in [
+            ("4:cpu,memory", "cgroup cgroup rw,cpu,memory", "memory.limit_in_bytes"),
+            ("0:", "cgroup2 cgroup2 rw", "memory.max"),
+        ] {
+            let groups = format!("{hierarchy}:/lxc/a\\x2db/node.service\n");
+            let mounts = format!(
+                "40 30 0:35 /lxc/a\\134x2db /my\\040groups ro shared:1 - {system}\n\
+                 41 30 0:36 / /other ro - cgroup cgroup rw,pids\n"
+            );
+            let files = [
+                MACHINE,
+                ("proc/self/cgroup", &groups),
+                ("proc/self/mountinfo", &mounts),
+                (&format!("my groups/node.service/{file}"), "4294967296\n"),
+            ];
+            assert_eq!(cache_mib(None, &files), 128, "{system}");
+        }
     }
 }
