@@ -467,10 +467,9 @@ impl ClientArgs {
     /// but `--context` wins over variables.
     fn named_context(&self) -> Result<Option<(String, NamedContext)>, Failure> {
         let is_by_flag = self.context_name().is_some() && !is_from(CONTEXT_VARIABLE, &self.context);
-        if is_by_flag
-            && is_from(ENDPOINTS_VARIABLE, &self.endpoints())
-            && is_from(DEMO_VARIABLE, &self.demo)
-        {
+        let is_other_by_variable =
+            is_from(ENDPOINTS_VARIABLE, &self.endpoints()) && is_from(DEMO_VARIABLE, &self.demo);
+        if is_by_flag && is_other_by_variable {
             return named::select(self.context_name());
         }
         let other = match (self.endpoint.is_empty(), &self.demo) {
@@ -482,6 +481,11 @@ impl ClientArgs {
             if is_by_flag {
                 let problem = format!("--context {name} cannot be used with {other}");
                 return Err(Failure::new(Exit::Usage, problem, "name the cluster in one way"));
+            }
+            if is_other_by_variable {
+                let problem = format!("{CONTEXT_VARIABLE}={name} cannot be used with {other}");
+                let next = format!("unset one of the variables, or give --context {name}");
+                return Err(Failure::new(Exit::Usage, problem, next));
             }
             output::tell(&format!("warning: the context {name} is not used: {other} is given"));
         }

@@ -78,7 +78,7 @@ fn check(file: &Path, flags: &SettingArgs, verdict: &mut Verdict) -> anyhow::Res
     verdict.overrides = settings.origins_other_than(&verdict.file);
     let config = settings.checked_by(|config| {
         config.validate()?;
-        mistakes::check_hosts(config)?;
+        mistakes::check_new_node(config)?;
         preflight::check(config)
     })?;
     verdict.warnings = mistakes::warnings(&config);

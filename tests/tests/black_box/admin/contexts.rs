@@ -81,6 +81,8 @@ async fn a_context_applies_whole_and_only_if_nothing_else_names_a_cluster() {
     let both = format!("ANCHORHOLD_CONTEXT=full anchor list --endpoint {endpoints}");
     user.says(&both, USAGE, "no API key");
     user.says(&both, USAGE, "the context full is not used");
+    let both = format!("{exported} ANCHORHOLD_CONTEXT=full anchor list");
+    user.says(&both, USAGE, "unset one of the variables");
 
     user.write(FILE, "current = ");
     for line in ["node list", "context use --none", "context add c --endpoint c.example:1"] {

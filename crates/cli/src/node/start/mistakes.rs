@@ -11,10 +11,17 @@ use anchorhold_server::telemetry::log_queue;
 use anchorhold_server::{ConfigError, NodeConfig};
 use tracing::level_filters::LevelFilter;
 
-/// Refuses a new node an advertised or joined host that nobody can connect to.
-pub(in crate::node) fn check_hosts(config: &NodeConfig) -> Result<(), ConfigError> {
+/// Refuses a new node an advertised or joined host that nobody can connect to, and a data directory that
+/// would lie below the working directory by mistake: in a container, its data would go with it.
+pub(in crate::node) fn check_new_node(config: &NodeConfig) -> Result<(), ConfigError> {
     let is_new = matches!(config.data_dir.join("identity").try_exists(), Ok(false));
-    wrong_hosts(config).next().filter(|_| is_new).map_or(Ok(()), Err)
+    let dir = config.data_dir.to_string_lossy();
+    let unexpanded = dir.starts_with('$').then(|| {
+        let problem =
+            format!("{dir:?} begins with a variable that was not expanded: write the whole path");
+        ConfigError { setting: "data_dir", problem }
+    });
+    wrong_hosts(config).chain(unexpanded).next().filter(|_| is_new).map_or(Ok(()), Err)
 }
 
 fn wrong_hosts(config: &NodeConfig) -> impl Iterator<Item = ConfigError> {
@@ -133,6 +140,15 @@ mod tests {
         for bad in bad.split(' ') {
             assert!(host_problem(bad).is_some(), "{bad}");
         }
+    }
+
+    #[test]
+    fn a_new_data_directory_does_not_begin_with_a_variable() {
+        let check = |dir: &str| {
+            check_new_node(&NodeConfig { data_dir: dir.into(), ..NodeConfig::default() })
+        };
+        assert_eq!(check("${VOLUME}/data").unwrap_err().setting, "data_dir");
+        assert!(check("./$data").is_ok());
     }
 
     #[test]

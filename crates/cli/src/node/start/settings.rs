@@ -103,7 +103,7 @@ impl Settings {
 
     /// The configuration, if a node would accept it.
     pub(super) fn validated(self) -> anyhow::Result<NodeConfig> {
-        self.checked_by(|config| config.validate().and_then(|()| mistakes::check_hosts(config)))
+        self.checked_by(|config| config.validate().and_then(|()| mistakes::check_new_node(config)))
     }
 
     /// The configuration, if `check` accepts it.
