@@ -1,4 +1,4 @@
-//! The client's side of TLS: verifies a server, and presents no certificate.
+//! The client's side of TLS: verifies a server, and presents a certificate only if it is given one.
 
 use std::fmt;
 use std::io;
@@ -14,6 +14,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::certificate::{Bundle, read, roots};
+use crate::identity::ClientIdentity;
 use crate::{HandshakeError, TlsError, channel, provider};
 
 /// What is spoken inside a TLS connection.
@@ -40,13 +41,14 @@ pub struct Connector(Arc<Inner>);
 
 struct Inner {
     ca_file: Option<PathBuf>,
+    identity: Option<Arc<ClientIdentity>>,
     trust: ArcSwap<Trust>,
 }
 
 struct Trust {
     /// What the CAs were read from; empty for the system's.
     pem: Vec<u8>,
-    connector: TlsConnector,
+    config: Arc<ClientConfig>,
 }
 
 impl Connector {
@@ -72,7 +74,18 @@ impl Connector {
     }
 
     fn with(ca_file: Option<PathBuf>, trust: Trust) -> Self {
-        Self(Arc::new(Inner { ca_file, trust: ArcSwap::from_pointee(trust) }))
+        Self(Arc::new(Inner { ca_file, identity: None, trust: ArcSwap::from_pointee(trust) }))
+    }
+
+    /// Presents the certificate in a PEM file to servers that ask for one. Both files are read again for
+    /// each such handshake.
+    ///
+    /// # Errors
+    /// If a file cannot be read, the key is not the certificate's, or that is not valid now.
+    pub fn with_identity(self, cert_file: &Path, key_file: &Path) -> Result<Self, TlsError> {
+        let identity = ClientIdentity::new([cert_file, key_file].map(Path::to_owned))?;
+        let (ca_file, trust) = (self.0.ca_file.clone(), ArcSwap::new(self.0.trust.load_full()));
+        Ok(Self(Arc::new(Inner { ca_file, identity: Some(Arc::new(identity)), trust })))
     }
 
     /// Runs the handshake on `stream`. The server's certificate must name `host`: a DNS name or an
@@ -112,8 +125,12 @@ impl Connector {
     ) -> Result<TlsStream<S>, HandshakeError> {
         let name = server_name(host)?;
         self.reload().await;
-        let trust = self.0.trust.load_full();
-        Ok(trust.connector.with_alpn(vec![protocol.alpn()]).connect(name, stream).await?)
+        let mut config = Arc::clone(&self.0.trust.load().config);
+        if let Some(identity) = self.0.identity.clone() {
+            Arc::make_mut(&mut config).client_auth_cert_resolver = identity;
+        }
+        let connector = TlsConnector::from(config);
+        Ok(connector.with_alpn(vec![protocol.alpn()]).connect(name, stream).await?)
     }
 
     async fn reload(&self) {
@@ -156,7 +173,7 @@ impl Trust {
             .expect("ring supports TLS 1.2 and 1.3")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Self { pem, connector: Arc::new(config).into() }
+        Self { pem, config: Arc::new(config) }
     }
 }
 

@@ -1,17 +1,20 @@
 //! A certificate chain with its private key, checked before anybody is shown it.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use arc_swap::ArcSwap;
 use humantime::format_rfc3339_seconds;
-use rustls::client::verify_server_name;
+use rustls::SignatureScheme;
+use rustls::client::{ResolvesClientCert, verify_server_name};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use crate::certificate::{Bundle, lacks_extensions, pem_text};
+use crate::certificate::{Bundle, lacks_extensions, pem_text, read};
 use crate::connector::server_name;
 use crate::error::{NO_EXTENSIONS, address_as_dns_name};
 use crate::watched::File;
@@ -84,6 +87,37 @@ impl Identity {
     /// Presents this identity in every handshake.
     pub(crate) fn resolver(&self) -> Arc<SingleCertAndKey> {
         Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
+    }
+}
+
+/// A client's identity, which follows its files. While they cannot be used, their last good contents count.
+#[derive(Debug)]
+pub(crate) struct ClientIdentity {
+    /// Of the certificate and of the key.
+    files: [PathBuf; 2],
+    key: ArcSwap<CertifiedKey>,
+}
+
+impl ClientIdentity {
+    pub(crate) fn new(files: [PathBuf; 2]) -> Result<Self, TlsError> {
+        Ok(Self { key: ArcSwap::new(Self::load(&files)?), files })
+    }
+
+    fn load([cert, key]: &[PathBuf; 2]) -> Result<Arc<CertifiedKey>, TlsError> {
+        Ok(Identity::parse((cert, &read(cert)?), (key, &read(key)?), &[])?.key)
+    }
+}
+
+impl ResolvesClientCert for ClientIdentity {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        if let Ok(key) = Self::load(&self.files) {
+            self.key.store(key);
+        }
+        Some(self.key.load_full())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
     }
 }
 

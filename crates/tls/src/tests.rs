@@ -348,6 +348,26 @@ async fn clients_get_the_client_ports_certificate_and_follow_their_ca_file() {
 }
 
 #[tokio::test]
+async fn a_client_presents_the_certificate_that_its_files_hold_now() {
+    let ca = authority("ca");
+    let node = Files::new(&issue(&ca), &[&ca]).load();
+    let files = Files::new(&issue(&authority("other")), &[&ca]);
+    let NodeSettings { ca_file, cert_file, key_file, .. } = files.settings();
+    let anonymous = Connector::new(Some(&ca_file)).unwrap();
+    assert!(anonymous.clone().with_identity(&ca_file, &key_file).is_err());
+    let client = anonymous.clone().with_identity(&cert_file, &key_file).unwrap();
+    let is_accepted = async |client: &Connector| {
+        let (near, far) = duplex(PIPE_BYTES);
+        tokio::join!(client.connect(HOST, near, Protocol::Http2), accept(&node, far)).1.is_ok()
+    };
+    assert!(!is_accepted(&anonymous).await && !is_accepted(&client).await);
+    files.set_identity(&issue(&ca));
+    assert!(is_accepted(&client).await);
+    files.write("node.key", "");
+    assert!(is_accepted(&client).await);
+}
+
+#[tokio::test]
 async fn a_handshake_that_stalls_is_a_failure_to_connect() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = Endpoint::from_shared(format!("https://{}", silent.local_addr().unwrap()));

@@ -89,7 +89,8 @@ async fn start_node(user: &User, collector: &Arc<Collector>) -> (Child, Rpc) {
     tokio::spawn(Server::builder().add_service(service).serve_with_incoming(incoming));
     user.write("admin.key", ADMIN_KEY);
     let mut command = user.command(&format!(
-        "OTEL_EXPORTER_OTLP_ENDPOINT=http://{address} OTEL_TRACES_SAMPLER=parentbased_always_off \
+        "OTEL_EXPORTER_OTLP_ENDPOINT=http://{address} OTEL_TRACES_SAMPLER=PARENTBASED_always_off \
+         OTEL_EXPORTER_OTLP_TIMEOUT=0 OTEL_RESOURCE_ATTRIBUTES=team=AR%20maps OTEL_PROPAGATORS=b3 \
          OTEL_BSP_SCHEDULE_DELAY=20 start --exit-with-stdin --bootstrap=one --zone=z7 \
          --client-address=127.0.0.1:0 --peer-address=127.0.0.1:0 --http-address=127.0.0.1:0 \
          --admin-key-file=admin.key --log-format=json"
@@ -171,6 +172,7 @@ async fn sampled_calls_are_traced_and_a_broken_collector_holds_nothing_up() {
     assert_eq!(spans, expected);
     let resource = format!("{:?}", collector.accepted.lock().unwrap()[0].resource);
     assert!(resource.contains("\"anchorhold\"") && resource.contains("\"z7\""), "{resource}");
+    assert!(resource.contains("\"AR maps\""), "{resource}");
 
     collector.behave(Behaviour::Refuses, 5, &admin).await;
     collector.behave(Behaviour::Hangs, 1, &admin).await;
@@ -180,4 +182,5 @@ async fn sampled_calls_are_traced_and_a_broken_collector_holds_nothing_up() {
     let log = user.read("log");
     assert!(ended.success(), "{log}");
     assert_eq!(log.matches("cannot export traces").count(), 1, "{log}");
+    assert!(log.contains("OTEL_PROPAGATORS or its value is not supported"), "{log}");
 }
