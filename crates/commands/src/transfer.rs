@@ -9,6 +9,7 @@ mod sort;
 mod batches;
 pub mod send;
 mod update;
+mod origin;
 pub mod checkpoint;
 pub(crate) mod export;
 pub(crate) mod map_dir;

@@ -55,9 +55,6 @@ pub(crate) const NAME_THEM: &str = "say which they are: --column latitude=NAME -
 
 pub(crate) const GEOCODE: &str = "an address is no position, and must be geocoded first";
 
-const DEPTHS: &str = "the features look like earthquakes, whose third coordinate is a depth in km; it \
-                      is stored as a height in meters unless --column height_m= leaves it out";
-
 const ADDED_TWICE: &str = "is above the ellipsoid already, and --geoid-height is added to it; leave \
                            that flag out";
 
@@ -103,6 +100,12 @@ impl<'a> Columns<'a> {
     /// Whether `--column` says that nothing gives a field.
     pub(crate) fn is_unused(&self, field: Field) -> bool {
         self.given.contains(&(field, ""))
+    }
+
+    /// Whether a name marks an earthquake. The USGS and others break the rule of GeoJSON that the third
+    /// number is a height.
+    pub(crate) fn marks_depth(&self, name: &str) -> bool {
+        name == "magType" && !matches_any(&self.mapping.drop, name)
     }
 
     /// Whether `--column` takes the position from elsewhere than a feature's geometry.
@@ -156,10 +159,6 @@ impl<'a> Columns<'a> {
             if self.point_column() == Some(name) {
                 findings
                     .note(|| format!("{} holds points, and is read as the position", shown(name)));
-            }
-            // The USGS and others break the rule of GeoJSON that the third number is a height.
-            if name == "magType" && shape.geometry == Some(true) && !self.is_given(Field::Height) {
-                findings.note(|| DEPTHS.to_owned());
             }
             let may_be_meant = !shape.is_export && !self.is_given(Field::Alias);
             if role == Role::Property && may_be_meant && names::is_alias(name) {

@@ -212,10 +212,11 @@ impl Options {
 
     /// These options without any of the flags that a refusal may have asked for since 0.8.0.
     pub(crate) fn earlier_forms(&self) -> Vec<Self> {
-        let removals: [fn(&mut Self); 10] = [
+        let removals: [fn(&mut Self); 11] = [
             |it| it.dialect.encoding = None,
             |it| it.mapping.columns.retain(|(field, _)| field != "audience"),
             |it| it.mapping.columns.retain(|it| !names::gives(&it.0, &Field::DEGREES)),
+            |it| it.mapping.columns.retain(|it| !names::gives(&it.0, &[Field::Height])),
             |it| it.mapping.drop.clear(),
             |it| it.mapping.geoid_height_m = None,
             |it| it.mapping.keeps_placeholders = false,

@@ -128,7 +128,10 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
     // What is no file may be standard output under another name, which must hold only anchors.
     let file = target.as_ref().filter(|target| target.part.is_some());
     let is_file = file.is_some();
-    let beside = file.filter(|_| maps.is_none()).map(|it| MapDir::beside(&it.path));
+    let beside = file.map(|it| MapDir::beside(&it.path));
+    // The last export to this name may still be pruning.
+    drop(beside.as_ref().map(MapDir::lock));
+    let beside = beside.filter(|_| maps.is_none());
     let maps = maps.or(beside.clone().filter(|_| !args.no_feature_maps));
     let written = if path.is_some_and(is_gzip) {
         let mut packed = GzEncoder::new(out, Compression::fast());
@@ -139,12 +142,7 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
         write(&client, &args, request, maps.as_ref(), format, &mut { out }).await?
     };
     let Written { anchors, with_map: feature_maps, with_lost_map, named } = written;
-    target.map_or(Ok(()), Target::finish)?;
-    if let Some(beside) = beside {
-        let dir = beside.dir().display();
-        let cannot = || format!("the export is whole, but old maps in {dir} cannot be deleted");
-        beside.prune(&named).with_context(cannot)?;
-    }
+    target.map_or(Ok(()), |target| finish(target, beside.as_ref(), &named))?;
     tell(&format!("{} exported", counted(anchors, "anchor")));
     match (counted(feature_maps, "feature map"), &maps) {
         _ if feature_maps == 0 => {}
@@ -169,6 +167,17 @@ async fn export(args: ExportArgs) -> anyhow::Result<()> {
         output::print(context.output, &exported, String::new)?;
     }
     if with_lost_map == 0 { Ok(()) } else { Err(maps_lost(with_lost_map).into()) }
+}
+
+/// Gives the file its name, and deletes the maps beside it that no row names.
+fn finish(target: Target, beside: Option<&MapDir>, named: &BTreeSet<String>) -> anyhow::Result<()> {
+    // The next export can begin as soon as the file has its name.
+    let locked = beside.and_then(|maps| Some((maps, maps.lock()?)));
+    target.finish()?;
+    let Some((maps, _lock)) = locked else { return Ok(()) };
+    let dir = maps.dir().display();
+    let cannot = || format!("the export is whole, but old maps in {dir} cannot be deleted");
+    maps.prune(named).with_context(cannot)
 }
 
 fn maps_lost(count: u64) -> Failure {

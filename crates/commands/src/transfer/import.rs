@@ -25,6 +25,7 @@ use crate::context::output::{self, tell, thousands};
 use crate::context::{ClientArgs, Context};
 use crate::transfer::checkpoint::{ImportIdentity, Ledger, was_begun_with_guess};
 use crate::transfer::map_dir::MapDir;
+use crate::transfer::origin::sign_of_own_export;
 use crate::transfer::reading::{HELP, ReadingArgs};
 use crate::transfer::report;
 use crate::transfer::send::{Sender, Sent, begun_earlier};
@@ -337,15 +338,15 @@ impl ImportArgs {
     async fn check_own_export(
         &self,
         context: &Context,
-        source: &Source,
+        source: &std::sync::Arc<Source>,
         scanned: &Scan,
     ) -> anyhow::Result<()> {
         let accounts = &scanned.survey.accounts;
         if self.keep_ids || self.update || self.copy || accounts.is_empty() {
             return Ok(());
         }
-        let account = match context.client().await {
-            Ok(client) => account_of(&client)?,
+        let client = match context.client().await {
+            Ok(client) => client,
             // A dry run works without a cluster.
             Err(_) if self.dry_run => {
                 tell(
@@ -355,12 +356,16 @@ impl ImportArgs {
             }
             Err(error) => return Err(error),
         };
+        let account = account_of(&client)?;
         if !accounts.contains(&account) {
             return Ok(());
         }
+        let Some(sign) = sign_of_own_export(&client, source, &scanned.survey.plan).await? else {
+            return Ok(());
+        };
         let problem = format!(
-            "{} is an export of account {}, as is the key, so its anchors may be doubled and erased \
-             ones may return; nothing was imported",
+            "{} is an export of account {}, as is the key, and {sign}. Anchors may be doubled and \
+             erased ones may return, so nothing was imported",
             source.name, account.0
         );
         let next = "give --keep-ids to restore missing anchors, --update to apply edits, or --copy to \

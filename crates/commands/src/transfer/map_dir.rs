@@ -95,6 +95,14 @@ impl MapDir {
         Ok(summary)
     }
 
+    /// Waits until no other export prunes it, and locks it. `None` if it does not exist.
+    pub(crate) fn lock(&self) -> Option<fs::File> {
+        let dir = Some(&self.0).filter(|it| it.is_dir()).and_then(|it| fs::File::open(it).ok())?;
+        // Some file systems have no locks.
+        drop(dir.lock());
+        Some(dir)
+    }
+
     /// Deletes the maps whose hexadecimal hashes are not in `named`, and half-written ones. Leaves a
     /// symbolic link alone, because other exports may share its target.
     ///

@@ -218,6 +218,14 @@ impl<'r> Fields<'r, '_> {
         let (height_m, geoid_height_m) = match (of_column, of_point) {
             (Some(height_m), _) => (height_m, given_m),
             (None, Some(height)) => {
+                if !self.is_export
+                    && self.record.cells.iter().any(|it| self.columns.marks_depth(&it.0))
+                {
+                    return Err(self.findings.doubt(
+                        "the row looks like an earthquake, whose third coordinate is a depth in km",
+                        "--column height_m= leaves it out; if it is a height, give --drop magType",
+                    ));
+                }
                 let height_m = self.checked_height(("height_m", in_meters(height)), height)?;
                 let known_m = self.record.geoid_height_m.or(given_m);
                 let of_model = || {

@@ -87,7 +87,10 @@ fn a_feature_is_one_point_or_has_its_position_in_its_properties() {
     feature(&point("[2, 1, 4]"), r#""height_m": 3"#).gives(&["1: 1 2 4 height_m=3"]);
     feature(&point("[2, 1, 4]"), r#""ele": 3"#).column("height_m", "ele").gives(&["1: 1 2 3"]);
     feature(&point("[2, 1, 4]"), "").column("height_m", "").gives(&["1: 1 2 0"]);
-    feature(&point("[2, 1, 4]"), r#""magType": "mb""#).says("depth in km");
+    let quake = || feature(&point("[2, 1, 4]"), r#""magType": "mb""#);
+    quake().gives(&["1! depth in km"]).column("height_m", "").gives(&["1: 1 2 0 magType=mb"]);
+    quake().mapping(|it| it.drop = vec!["magType".to_owned()]).gives(&["1: 1 2 4"]);
+    feature(&point("[2, 1]"), r#""magType": "mb""#).gives(&["1: 1 2 0 magType=mb"]);
     geojson(format!(r#"{{"geometry":{},"properties":{{"tags":"a"}}}}"#, point("[2, 1]")))
         .gives(&["1: 1 2 0 #a"]);
     feature("null", r#""space": 7, "x_m": 1, "y_m": 2, "z_m": 3"#).gives(&["1: 7 1 2 3"]);

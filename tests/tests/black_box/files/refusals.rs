@@ -1,6 +1,13 @@
 //! What `import` and `export` refuse unless a flag asks for it.
 
+use anchorhold_tests::wait::until;
+
 use super::*;
+
+/// The first has a depth.
+const QUAKES: &str = r#"{"type":"FeatureCollection","features":[
+{"type":"Feature","geometry":{"type":"Point","coordinates":[2,1,35]},"properties":{"magType":"mb"}},
+{"type":"Feature","geometry":{"type":"Point","coordinates":[2,1]},"properties":{"magType":"mb"}}]}"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_doubtful_row_is_refused_until_the_flag_that_the_error_names_is_given() {
@@ -11,6 +18,7 @@ async fn a_doubtful_row_is_refused_until_the_flag_that_the_error_names_is_given(
         ("lat,lon,audience\n1,2,private\n", "--column audience=", "", "audience", Value::Null),
         ("lat,lon\n0,0\n", "--keep-placeholders", "", "latitude", json!(0.0)),
         ("lat,lon,ele\n1,2,-9999\n", "--no-data-height=-9999", "", "height_m", json!(0.0)),
+        (QUAKES, "--column height_m=", "", "height_m", json!(0.0)),
         ("lat,lon\n1,181.5\n", "--wrap-longitudes", "", "longitude", json!(-178.5)),
         ("lat,lon\n8,47\n139,35\n", "--swap-lat-lon", "", "latitude", json!(47.0)),
         (expiring, "--time-zone", " UTC", "expire_time", json!("2099-01-01T12:00:00Z")),
@@ -34,7 +42,8 @@ async fn an_export_comes_back_with_its_maps_and_is_doubled_only_on_request() {
     let directory = shell.directory.path().to_owned();
     shell.json("export empty.csv", b"");
     assert!(!directory.join("empty.csv.maps").exists());
-    let created = shell.json("anchor create --lat=0 --lon=0 --height=-9999", b"");
+    let created =
+        shell.json("anchor create --lat=0 --lon=0 --height=-9999 --property magType=mb", b"");
     let id = created["id"].as_str().unwrap();
     fs::write(directory.join("map"), [7; 1_000]).unwrap();
     shell.json(&format!("anchor map put {id} map --format=orb/1"), b"");
@@ -61,6 +70,65 @@ async fn an_export_comes_back_with_its_maps_and_is_doubled_only_on_request() {
     let other = Shell::new(&cluster, shell.directory).await;
     other.json("import all.geojson", b"");
     assert_eq!(other.anchors(), anchors);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_of_another_cluster_needs_no_flag_although_the_account_has_its_number() {
+    let cluster = shared().await;
+    let mut shells = Vec::new();
+    for creator in ["ann", "bob"] {
+        let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+        shell.json("import -", format!("lat,lon,creator\n1,2,{creator}\n3,4,cat\n").as_bytes());
+        let rows = shell.run("export", b"", 0).0;
+        shells.push((shell, rows));
+    }
+    let [(_, theirs), (shell, own)] = &shells[..] else { unreachable!() };
+    // What an account with this one's number exports in another cluster.
+    let number = |rows: &str| format!("\"{}-", &rows.split_once("\"id\":\"").unwrap().1[..8]);
+    let foreign = theirs.replace(&number(theirs), &number(own));
+    assert_ne!(&foreign, theirs);
+    shell.json("import -", foreign.as_bytes());
+    assert_eq!(shell.anchors().len(), 4);
+
+    assert!(shell.run("import -", own.as_bytes(), 2).1.contains("has some of its anchors"));
+    shell.run("subject erase bob --yes", b"", 0);
+    let erased = own.lines().find(|row| row.contains("\"bob\"")).unwrap();
+    assert!(shell.run("import -", erased.as_bytes(), 2).1.contains("has erased"));
+    assert_eq!(shell.anchors().len(), 3);
+
+    let account = cluster.account(2).await.unwrap();
+    let (directory, endpoints) = (tempfile::tempdir().unwrap(), shell.endpoints.clone());
+    let new = Shell { directory, endpoints, api_key: account.key };
+    let foreign = theirs.replace(&number(theirs), &format!("\"{:08x}-", account.number));
+    new.json("import -", foreign.as_bytes());
+    assert_eq!(new.anchors(), without_ids(theirs));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_waits_until_the_last_one_has_pruned_its_maps() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    let directory = shell.directory.path();
+    shell.json("import - --column alias=no", b"no,lat,lon\nann,1,2\n");
+    fs::write(directory.join("map"), [7; 1_000]).unwrap();
+    shell.json("anchor map put alias:ann map --format=orb/1", b"");
+    shell.json("export a.csv", b"");
+    let maps = directory.join("a.csv.maps");
+    let map = fs::read_dir(&maps).unwrap().next().unwrap().unwrap().path();
+
+    // The test is an export that has renamed its file, and whose rows do not name the map.
+    let lock = fs::File::open(&maps).unwrap();
+    lock.lock().unwrap();
+    fs::remove_file(directory.join("a.csv")).unwrap();
+    let next = shell.command("export a.csv").spawn().unwrap();
+    let has_begun = || ["a.csv.part", "a.csv"].iter().any(|name| directory.join(name).exists());
+    until("the export begins", || async { has_begun().then_some(()).ok_or("no file") }).await;
+    // Long enough for an export that does not wait.
+    shell.json("export b.csv", b"");
+    fs::remove_file(&map).unwrap();
+    lock.unlock().unwrap();
+    assert!(next.wait_with_output().unwrap().status.success());
+    assert!(map.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,6 +172,7 @@ async fn an_import_that_an_earlier_release_read_differently_is_not_continued() {
         ("lat,lon\n0,0\n1,2\n", " --skip-bad", " --skip-bad"),
         ("lat,lon,ele\n1,2,3\n1,2,-9999\n", " --skip-bad", " --no-data-height=-9999"),
         ("lat,lon,expire_time\n1,2,\n1,2,2099-01-01\n", " --skip-bad", " --time-zone UTC"),
+        (QUAKES, " --skip-bad", " --column height_m="),
         ("<gpx><wpt lat='1' lon='2'><ele>3</ele></wpt></gpx>", "", ""),
     ] {
         let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
