@@ -209,6 +209,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("duration")] public TimeSpan? Duration { get; set; }
         /// <summary>A UUID that makes a retry have no second effect. Optional: without it, a retry starts the time anew.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        /// <summary>Succeeds once the change is stored, instead of failing with ACCESS_UNCONFIRMED if a node has not confirmed it. That is the default until an upgrade from 0.8.0 is finalized.</summary>
+        [Preserve, JsonProperty("allowUnconfirmed")] public bool AllowUnconfirmed { get; set; }
     }
 
     /// <summary>Response of BlockSubject.</summary>
@@ -377,7 +379,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("groups")] public List<string> Groups { get; set; } = new();
         /// <summary>Lets it find anchors without their ids: search, list, count, watch and use aliases. An area or a local space allows that too, within itself. Must not be set with a scope of known ids.</summary>
         [Preserve, JsonProperty("search")] public bool Search { get; set; }
-        /// <summary>Lets it download and extend the feature maps of the anchors that it reaches, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Until an upgrade from 0.8.0 is finalized, every token that may search may do this too.</summary>
+        /// <summary>Lets it download and extend the feature maps of the anchors that it reaches, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Until an upgrade from 0.8.0 is finalized, every token that may search may do this too. A node of 0.8.0 ignores this field in gRPC, so while one may answer, set the scope `known_ids_with_maps` instead.</summary>
         [Preserve, JsonProperty("maps")] public bool Maps { get; set; }
     }
 
@@ -468,6 +470,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("subject")] public string Subject { get; set; } = "";
         /// <summary>A UUID, as for any write. Optional: a retry is safe without it too.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        /// <summary>Succeeds once the change is stored, instead of failing with ACCESS_UNCONFIRMED if a node has not confirmed it. That is the default until an upgrade from 0.8.0 is finalized.</summary>
+        [Preserve, JsonProperty("allowUnconfirmed")] public bool AllowUnconfirmed { get; set; }
     }
 
     /// <summary>Response of EraseSubject.</summary>
@@ -515,8 +519,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("tagsAll")] public List<string> TagsAll { get => tagsAll; set => tagsAll = Condition.Checked(value, nameof(TagsAll)); }
         private List<string> tagsAll = new();
         /// <summary>Tags of which the anchor must have at least one, if any are given. At most 32.</summary>
-        [Preserve, JsonProperty("tagsAny")] public List<string> TagsAny { get => tagsAny; set => tagsAny = Condition.Checked(value, nameof(TagsAny)); }
-        private List<string> tagsAny = new();
+        [Preserve, JsonProperty("tagsAny")] public AnyTags TagsAny { get => tagsAny; set => tagsAny = Condition.Checked(value, nameof(TagsAny)); }
+        private AnyTags tagsAny = new();
         /// <summary>The creator that the anchor must have, at most 128 bytes. Empty means any.</summary>
         [Preserve, JsonProperty("creator")] public string Creator { get => creator; set => creator = Condition.Checked(value, nameof(Creator)); }
         private string creator = "";
@@ -899,6 +903,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("timeS")] public double? TimeS { get; set; }
         /// <summary>The `evidence` of the last response, unchanged; at most 8,192 bytes. Requires `time_s`. Drop it when the tracking is reset or jumps.</summary>
         [Preserve, JsonProperty("evidence")] public byte[] Evidence { get; set; } = Array.Empty<byte>();
+        /// <summary>The floor that the camera is on, such as "3"; at most 58 bytes. Its case and the spaces around it do not matter. An anchor with a tag such as `floor:3` is trusted only for a request that names that floor, here or by such a tag in `filter.tags_all` or `filter.tags_any`. With this field, other floors' anchors are no candidates. Anchors without a floor always are. Until the cluster is finalized after an upgrade from 0.8.0, floors are not checked, and this field fails with NOT_FINALIZED.</summary>
+        [Preserve, JsonProperty("floor")] public string Floor { get; set; } = "";
     }
 
     /// <summary>Response of Localize.</summary>
@@ -926,8 +932,10 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("evidence")] public byte[] Evidence { get; set; } = Array.Empty<byte>();
         /// <summary>With `time_s`: how near the likeliest candidate without a trusted result is to one, [0, 1). It can fall.</summary>
         [Preserve, JsonProperty("progress")] public double Progress { get; set; }
-        /// <summary>With `time_s`: what the user can do to find that candidate.</summary>
+        /// <summary>With `time_s`: what the user can do to find that candidate. It is RESOLVE_HINT_CHOOSE_FLOOR, also without `time_s`, if a result has `needs_floor`.</summary>
         [Preserve, JsonProperty("hint")] public ResolveHint Hint { get; set; }
+        /// <summary>As `linked`, for the results with `needs_floor`. Draw one only once the user has named the floor of its `via_anchor_id`. The limit of 100 holds for both lists together.</summary>
+        [Preserve, JsonProperty("linkedNeedingFloor")] public List<LinkedAnchor> LinkedNeedingFloor { get; set; } = new();
     }
 
     /// <summary>The camera's pose relative to one anchor.</summary>
@@ -963,6 +971,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("warning")] public string Warning { get; set; } = "";
         /// <summary>The part of the map in which the pose was found.</summary>
         [Preserve, JsonProperty("descriptorKind")] public DescriptorKind DescriptorKind { get; set; }
+        /// <summary>Whether the pose is untrusted only because the anchor has a floor that the request does not name. It is safe to show once the user has said that the frame was taken on that floor.</summary>
+        [Preserve, JsonProperty("needsFloor")] public bool NeedsFloor { get; set; }
     }
 
     /// <summary>Request of Locate.</summary>
@@ -980,12 +990,14 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("limit")] public uint Limit { get; set; }
         /// <summary>How to read.</summary>
         [Preserve, JsonProperty("read")] public ReadOptions? Read { get; set; }
-        /// <summary>What to do when a shard does not answer: false returns what the others found and says so in `completeness`; true fails with INCOMPLETE.</summary>
+        /// <summary>Fails with INCOMPLETE if a shard that the search needs does not answer. That is the default once an upgrade from 0.8.0 is finalized; until then the default is `allow_partial`.</summary>
         [Preserve, JsonProperty("requireComplete")] public bool RequireComplete { get; set; }
         /// <summary>The nearest ones to an anchor. Only one of ids, nearPoint, region, nearAnchor, radio is set.</summary>
         [Preserve, JsonProperty("nearAnchor")] public NearAnchor? NearAnchor { get; set; }
         /// <summary>The anchors that share the most of these radio ids. Only one of ids, nearPoint, region, nearAnchor, radio is set.</summary>
         [Preserve, JsonProperty("radio")] public RadioIds? Radio { get; set; }
+        /// <summary>If a shard does not answer, returns what the others found, and says so in `completeness`. Nearer anchors may then be missing. Must not be set with `require_complete`.</summary>
+        [Preserve, JsonProperty("allowPartial")] public bool AllowPartial { get; set; }
     }
 
     /// <summary>Response of Locate.</summary>
@@ -1074,6 +1086,8 @@ namespace Anchorhold.Api
         NotTried = 10,
         /// <summary>The intrinsics or the pose of a tracked frame cannot be those of its image. The message names the likely mistake.</summary>
         InvalidFrame = 11,
+        /// <summary>A named anchor is on another floor than the request's `floor`.</summary>
+        OtherFloor = 12,
     }
 
     /// <summary>The nearest anchors to an anchor, which is not among them. Fails with ANCHOR_NOT_FOUND if there is no such anchor; it need not pass the filter.</summary>
@@ -1230,6 +1244,8 @@ namespace Anchorhold.Api
         MoveCloser = 2,
         /// <summary>Enough is recognized, but it is flat, small or ambiguous: step aside, and show more of the room.</summary>
         MoveSideways = 3,
+        /// <summary>An anchor with a floor is recognized, but like floors look the same: ask the user, and send `floor`.</summary>
+        ChooseFloor = 4,
     }
 
     /// <summary>Takes a point p of one frame to orientation * p + position in another.</summary>
@@ -1244,7 +1260,7 @@ namespace Anchorhold.Api
     /// <summary>One shard.</summary>
     public sealed class Route
     {
-        /// <summary>Its keys. All belong to the account: a shard never holds two accounts.</summary>
+        /// <summary>Its keys. All belong to the account: a shard never holds two accounts. For a token that may not search, the bounds are rounded down to cells of about 500 km, so the range may be empty.</summary>
         [Preserve, JsonProperty("range")] public KeyRange? Range { get; set; }
         /// <summary>Its id.</summary>
         [Preserve, JsonProperty("shardId")] public ulong ShardId { get; set; }
@@ -1391,7 +1407,7 @@ namespace Anchorhold.Api
     {
         /// <summary>The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required.</summary>
         [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
-        /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` and `links` are parts too. `*` includes each only if `anchor` has it, and so never clears them. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. Move a hosted anchor by such paths, since `pose` also replaces its orientation. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
+        /// <summary>Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` and `links` are parts too. `*` includes each only if `anchor` has it, and so never clears them. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A `pose` without an orientation keeps the stored one, once an upgrade from 0.8.0 is finalized. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths.</summary>
         [Preserve, JsonProperty("updateMask")] public FieldMask? UpdateMask { get; set; }
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
@@ -1512,7 +1528,7 @@ namespace Anchorhold.Api
         public static readonly Method<HostAnchorRequest, HostAnchorResponse> HostAnchor = new("/anchorhold.v1.LocalizationService/HostAnchor", true);
         /// <summary>Finds the camera's pose relative to the anchors that it sees. Finding none is no error: `misses` says why. A node that has too many calls waiting answers OVERLOADED with a retry time. Over Connect, an image needs POST: one in a GET is refused, because proxies log URLs.</summary>
         public static readonly Method<LocalizeRequest, LocalizeResponse> Localize = new("/anchorhold.v1.LocalizationService/Localize", false);
-        /// <summary>Finds anchors by exactly one criterion. The answer is exact: it equals a search of every anchor, unless `completeness` says otherwise. A response can exceed the 4 MiB that stock clients accept: see "Response size" at AnchorService.</summary>
+        /// <summary>Finds anchors by exactly one criterion. The answer is exact: it equals a search of every anchor, unless the request sets `allow_partial`. A response can exceed the 4 MiB that stock clients accept: see "Response size" at AnchorService.</summary>
         public static readonly Method<LocateRequest, LocateResponse> Locate = new("/anchorhold.v1.LocateService/Locate", false);
         /// <summary>Returns the shards that hold the caller's account, as this node knows them now.</summary>
         public static readonly Method<GetRoutesRequest, GetRoutesResponse> GetRoutes = new("/anchorhold.v1.RoutingService/GetRoutes", false);
@@ -1672,7 +1688,7 @@ namespace Anchorhold
         public const string StalenessUnmet = "STALENESS_UNMET";
         /// <summary>The replica has not yet reached what the session has seen.</summary>
         public const string SessionBehind = "SESSION_BEHIND";
-        /// <summary>A shard did not answer, and the request asked for a complete answer.</summary>
+        /// <summary>A shard that the search needs did not answer. With `allow_partial`, it returns what the others found.</summary>
         public const string Incomplete = "INCOMPLETE";
         /// <summary>No replica of the shard could be reached. Nothing was written.</summary>
         public const string ShardUnavailable = "SHARD_UNAVAILABLE";
@@ -1714,5 +1730,7 @@ namespace Anchorhold
         public const string AnchorErased = "ANCHOR_ERASED";
         /// <summary>The subject is blocked and its anchors are deleted, but a failover may undo that: the paired region that `region` names has not confirmed it. Erase the subject again later, or after the failover.</summary>
         public const string ErasureNotCopied = "ERASURE_NOT_COPIED";
+        /// <summary>The revocation, block or erasure is stored, but a node has not confirmed it, and may still accept the credential. Repeat the call once that node is back or removed, or set `allow_unconfirmed`. Of RotateApiKey: nothing was changed.</summary>
+        public const string AccessUnconfirmed = "ACCESS_UNCONFIRMED";
     }
 }

@@ -192,6 +192,8 @@ export interface BlockSubjectRequest {
   duration?: Duration;
   /** A UUID that makes a retry have no second effect. Optional: without it, a retry starts the time anew. */
   requestId: string;
+  /** Succeeds once the change is stored, instead of failing with ACCESS_UNCONFIRMED if a node has not confirmed it. That is the default until an upgrade from 0.8.0 is finalized. */
+  allowUnconfirmed?: boolean;
 }
 
 /** Response of BlockSubject. */
@@ -341,7 +343,7 @@ export interface CreateTokenRequest {
   groups?: string[];
   /** Lets it find anchors without their ids: search, list, count, watch and use aliases. An area or a local space allows that too, within itself. Must not be set with a scope of known ids. */
   search?: boolean;
-  /** Lets it download and extend the feature maps of the anchors that it reaches, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Until an upgrade from 0.8.0 is finalized, every token that may search may do this too. */
+  /** Lets it download and extend the feature maps of the anchors that it reaches, as a device that resolves by itself must. Images of a place can be reconstructed from its map. Until an upgrade from 0.8.0 is finalized, every token that may search may do this too. A node of 0.8.0 ignores this field in gRPC, so while one may answer, set the scope `known_ids_with_maps` instead. */
   maps?: boolean;
 }
 
@@ -418,6 +420,8 @@ export interface EraseSubjectRequest {
   subject: string;
   /** A UUID, as for any write. Optional: a retry is safe without it too. */
   requestId: string;
+  /** Succeeds once the change is stored, instead of failing with ACCESS_UNCONFIRMED if a node has not confirmed it. That is the default until an upgrade from 0.8.0 is finalized. */
+  allowUnconfirmed?: boolean;
 }
 
 /** Response of EraseSubject. */
@@ -808,6 +812,8 @@ export interface LocalizeRequest {
   timeS?: number;
   /** The `evidence` of the last response, unchanged; at most 8,192 bytes. Requires `time_s`. Drop it when the tracking is reset or jumps. */
   evidence?: Base64;
+  /** The floor that the camera is on, such as "3"; at most 58 bytes. Its case and the spaces around it do not matter. An anchor with a tag such as `floor:3` is trusted only for a request that names that floor, here or by such a tag in `filter.tags_all` or `filter.tags_any`. With this field, other floors' anchors are no candidates. Anchors without a floor always are. Until the cluster is finalized after an upgrade from 0.8.0, floors are not checked, and this field fails with NOT_FINALIZED. */
+  floor?: string;
 }
 
 /** Response of Localize. */
@@ -834,8 +840,10 @@ export interface LocalizeResponse {
   evidence?: Base64;
   /** With `time_s`: how near the likeliest candidate without a trusted result is to one, [0, 1). It can fall. */
   progress?: number;
-  /** With `time_s`: what the user can do to find that candidate. */
+  /** With `time_s`: what the user can do to find that candidate. It is RESOLVE_HINT_CHOOSE_FLOOR, also without `time_s`, if a result has `needs_floor`. */
   hint?: ResolveHint;
+  /** As `linked`, for the results with `needs_floor`. Draw one only once the user has named the floor of its `via_anchor_id`. The limit of 100 holds for both lists together. */
+  linkedNeedingFloor?: LinkedAnchor[];
 }
 
 /** The camera's pose relative to one anchor. */
@@ -870,6 +878,8 @@ export interface LocalizedAnchor {
   warning: string;
   /** The part of the map in which the pose was found. */
   descriptorKind: DescriptorKind;
+  /** Whether the pose is untrusted only because the anchor has a floor that the request does not name. It is safe to show once the user has said that the frame was taken on that floor. */
+  needsFloor?: boolean;
 }
 
 /** Request of Locate. */
@@ -886,12 +896,14 @@ export interface LocateRequest {
   limit: number;
   /** How to read. */
   read?: ReadOptions;
-  /** What to do when a shard does not answer: false returns what the others found and says so in `completeness`; true fails with INCOMPLETE. */
+  /** Fails with INCOMPLETE if a shard that the search needs does not answer. That is the default once an upgrade from 0.8.0 is finalized; until then the default is `allow_partial`. */
   requireComplete: boolean;
   /** The nearest ones to an anchor. Only one of ids, nearPoint, region, nearAnchor, radio is set. */
   nearAnchor?: NearAnchor;
   /** The anchors that share the most of these radio ids. Only one of ids, nearPoint, region, nearAnchor, radio is set. */
   radio?: RadioIds;
+  /** If a shard does not answer, returns what the others found, and says so in `completeness`. Nearer anchors may then be missing. Must not be set with `require_complete`. */
+  allowPartial?: boolean;
 }
 
 /** Response of Locate. */
@@ -963,7 +975,8 @@ export type MissReason =
   | "MISS_REASON_AMBIGUOUS"
   | "MISS_REASON_IMPRECISE"
   | "MISS_REASON_NOT_TRIED"
-  | "MISS_REASON_INVALID_FRAME";
+  | "MISS_REASON_INVALID_FRAME"
+  | "MISS_REASON_OTHER_FLOOR";
 
 /** The nearest anchors to an anchor, which is not among them. Fails with ANCHOR_NOT_FOUND if there is no such anchor; it need not pass the filter. */
 export interface NearAnchor {
@@ -1098,7 +1111,8 @@ export type ResolveHint =
   | "RESOLVE_HINT_UNSPECIFIED"
   | "RESOLVE_HINT_LOOK_AROUND"
   | "RESOLVE_HINT_MOVE_CLOSER"
-  | "RESOLVE_HINT_MOVE_SIDEWAYS";
+  | "RESOLVE_HINT_MOVE_SIDEWAYS"
+  | "RESOLVE_HINT_CHOOSE_FLOOR";
 
 /** Takes a point p of one frame to orientation * p + position in another. */
 export interface RigidTransform {
@@ -1110,7 +1124,7 @@ export interface RigidTransform {
 
 /** One shard. */
 export interface Route {
-  /** Its keys. All belong to the account: a shard never holds two accounts. */
+  /** Its keys. All belong to the account: a shard never holds two accounts. For a token that may not search, the bounds are rounded down to cells of about 500 km, so the range may be empty. */
   range?: KeyRange;
   /** Its id. */
   shardId: Int64;
@@ -1246,7 +1260,7 @@ export interface UnansweredRange {
 export interface UpdateAnchorRequest {
   /** The anchor's id, the new values, and the etag if the update is to fail when the anchor has changed since. Required. */
   anchor?: Anchor;
-  /** Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` and `links` are parts too. `*` includes each only if `anchor` has it, and so never clears them. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. Move a hosted anchor by such paths, since `pose` also replaces its orientation. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths. */
+  /** Which parts change: `pose`, `accuracy`, `properties`, `tags`, `expire_time`, `quality`, or `*` for all of them. Each part is replaced as a whole; one that is named but unset in `anchor` is cleared, except `pose`, which cannot be. Unset means all parts that are set in `anchor`. `audience` and `links` are parts too. `*` includes each only if `anchor` has it, and so never clears them. A longer path changes one field and keeps the rest of its part, atomically (AIP-161): `properties.KEY`, `accuracy.horizontal_m`, `pose.geo.height_m`, `pose.local.orientation`. A `pose` without an orientation keeps the stored one, once an upgrade from 0.8.0 is finalized. A key that `anchor.properties` lacks is removed. A key may be quoted with backticks; a backtick inside is doubled. Output-only paths are ignored, and so are `creator` and `alias` if they are unchanged. At most 256 paths. */
   updateMask?: FieldMask;
   /** Names the request, a UUID as text. Empty: see AnchorService. */
   requestId: string;
@@ -1593,4 +1607,5 @@ export type Reason =
   | "INTERNAL"
   | "SUBJECT_BLOCKED"
   | "ANCHOR_ERASED"
-  | "ERASURE_NOT_COPIED";
+  | "ERASURE_NOT_COPIED"
+  | "ACCESS_UNCONFIRMED";

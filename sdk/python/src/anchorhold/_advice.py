@@ -93,4 +93,5 @@ ADVICE = {
     "SUBJECT_BLOCKED": ("never", "not_applied"),
     "ANCHOR_ERASED": ("never", "not_applied"),
     "ERASURE_NOT_COPIED": ("never", "final"),
+    "ACCESS_UNCONFIRMED": ("never", "final"),
 }
