@@ -127,11 +127,11 @@ namespace Anchorhold
         public Task<CountAnchorsResponse> CountAnchorsPageAsync(CountAnchorsRequest? request = null, CancellationToken cancel = default) =>
             CallAsync(Methods.CountAnchors, request ?? new CountAnchorsRequest(), cancel);
 
-        /// <summary>Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers.</summary>
+        /// <summary>Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers, unless AllowPartial is set.</summary>
         public async Task<IReadOnlyList<LocatedAnchor>> LocateAsync(LocateRequest request, CancellationToken cancel = default)
         {
             var complete = Json.Copy(request);
-            complete.RequireComplete = true;
+            complete.RequireComplete = !request.AllowPartial;
             return (await CallAsync(Methods.Locate, complete, cancel).ConfigureAwait(false)).Anchors;
         }
 
@@ -153,13 +153,18 @@ namespace Anchorhold
         /// <param name="frames">From an arc around the place: see <see cref="Capture"/>.</param>
         /// <param name="at">Where the user put the anchor, in the space of the frames.</param>
         /// <param name="anchor">Its pose says roughly where that is on Earth or in a local space.</param>
+        /// <param name="floor">Floor.Named("3") in a building with several floors, or Floor.None outdoors and on a single level.</param>
         /// <param name="cancel">Ends the hosting.</param>
-        public Task<Hosted> HostAsync(IEnumerable<Frame> frames, UnityPose at, Anchor anchor, CancellationToken cancel = default) =>
-            HostAsync(frames, at, anchor, new HostOptions(), cancel);
+        public Task<Hosted> HostAsync(IEnumerable<Frame> frames, UnityPose at, Anchor anchor, Floor floor, CancellationToken cancel = default) =>
+            HostAsync(frames, at, anchor, floor, new HostOptions(), cancel);
 
         /// <summary>Hosts with a request id or a report of progress.</summary>
-        public Task<Hosted> HostAsync(IEnumerable<Frame> frames, UnityPose at, Anchor anchor, HostOptions options, CancellationToken cancel = default) =>
-            Hosting.HostAsync(this, frames, at, anchor, options, cancel);
+        public Task<Hosted> HostAsync(IEnumerable<Frame> frames, UnityPose at, Anchor anchor, Floor floor, HostOptions options, CancellationToken cancel = default) =>
+            Hosting.HostAsync(this, frames, at, anchor, floor, options, cancel);
+
+        /// <summary>Makes the compiler say how to give the floor.</summary>
+        [Obsolete(Floor.Needed, error: true)]
+        public Task<Hosted> HostAsync(IEnumerable<Frame> frames, UnityPose at, Anchor anchor, params object?[] rest) => throw new ArgumentException(Floor.Needed);
 
         /// <summary>
         /// Adds what the frames show to an anchor's map, such as the other side of a room. Fails with

@@ -139,7 +139,7 @@ namespace Anchorhold
         [Obsolete(Floor.Needed, error: true)]
         public Task<Hosted> HostAsync(IEnumerable<Frame> frames, UnityPose at, Anchor anchor, params object?[] rest) => throw new ArgumentException(Floor.Needed);
 
-        /// <summary>Builds a map for <see cref="HostMapAsync"/>. It needs no network, in any mode.</summary>
+        /// <summary>Builds a map for HostMapAsync. It needs no network, in any mode.</summary>
         public async Task<BuiltMap> BuildMapAsync(IEnumerable<Frame> frames, UnityPose at, IProgress<double>? progress = null, CancellationToken cancel = default)
         {
             using var ended = CancellationTokenSource.CreateLinkedTokenSource(cancel, closing.Token);

@@ -94,7 +94,7 @@ static class TraceTests
                     var seen = new Api.LocalizedAnchor { Anchor = anchor, TrackingFromAnchor = Axes.ToApi(PoseAt(0, 0)), NeedsFloor = has("needs") };
                     seen.Trusted = !has("needs") && !has("untrusted");
                     var response = new Api.LocalizeResponse { Anchors = { seen } };
-                    var note = new Api.Anchor { Id = Text("note") ?? "", Links = { Linking.Link(anchor, PoseAt(0, 0), PoseAt(100, 0)) } };
+                    var note = new Api.Anchor { Id = Text("note") ?? "", Links = { Linking.Link(anchor.Id, PoseAt(0, 0), PoseAt(100, 0)) } };
                     if (has("note")) (has("needs") ? response.LinkedNeedingFloor : response.Linked).Add(new() { Anchor = note });
                     found.Keep(response, PoseAt(0, 0));
                 }

@@ -5,6 +5,7 @@ import type {
 import { toBase64 } from "./base64.js";
 import { addPage, type CountPage, type Counts } from "./count.js";
 import { anchorOf } from "./error.js";
+import type { AnchorToHost } from "./floor.js";
 import { type AnyFrame, bareObservation } from "./frames.js";
 import { extendMap, type ExtendOptions, host, type Hosted, type HostOptions } from "./host.js";
 import { builtInEncoder, type JpegEncoder, toJpeg } from "./jpeg.js";
@@ -101,9 +102,9 @@ export class Client {
     return counts;
   }
 
-  /** Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers. */
+  /** Searches by a point, an anchor, a region, ids or radio ids. Every shard that could hold a result answers, unless `allowPartial` is set. */
   async locate(request: Init<LocateRequest>, options?: CallOptions): Promise<LocatedAnchor[]> {
-    return (await this.call("Locate", { ...request, requireComplete: true }, options)).anchors;
+    return (await this.call("Locate", { ...request, requireComplete: !request.allowPartial }, options)).anchors;
   }
 
   /**
@@ -126,9 +127,10 @@ export class Client {
   /**
    * Creates `anchor` with a map of the place that `frames` show from an arc around it: see `Capture`. `at` is where
    * the user put it, in the frames' reference space. `anchor.pose` says roughly where that is on Earth or in a
-   * local space. Nobody sees the anchor before it has its map, and a call with the same `requestId` creates no other.
+   * local space. `anchor.floor` is a name such as "3", or `null` outdoors and on a single level.
+   * Nobody sees the anchor before it has its map, and a call with the same `requestId` creates no other.
    */
-  host(frames: AnyFrame[], at: XrPose, anchor: Init<Anchor>, options: HostOptions = {}): Promise<Hosted> {
+  host(frames: AnyFrame[], at: XrPose, anchor: AnchorToHost, options: HostOptions = {}): Promise<Hosted> {
     return host(this, frames, at, anchor, options);
   }
 

@@ -1,6 +1,6 @@
 """The client's methods that create, read, change and delete anchors and their feature maps."""
 
-import warnings
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
@@ -22,6 +22,7 @@ from anchorhold._types import (
     Pose,
 )
 from anchorhold._wire import Keep
+from anchorhold.admin.v1.cluster_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
 from anchorhold.v1 import anchor_pb2
 from anchorhold.v1 import anchor_service_pb2 as pb
 
@@ -32,6 +33,20 @@ class AnchorCalls:
     """A base class of `Client`, which sets `_calls`."""
 
     _calls: Calls
+
+    def has_format(self, format: int) -> bool:
+        """Whether the cluster is finalized for this data format, or for a later one.
+
+        A cluster keeps its format, so a node is asked only until it has said yes.
+        """
+        transport = self._calls.transport
+        if transport.cluster.format < _check.integer("format", format):
+            method, request = "ClusterService/GetServerInfo", GetServerInfoRequest()
+            info = Call(transport).unary(method, request, GetServerInfoResponse, "admin.v1")
+            listed = (re.fullmatch(r"format-(\d+)", feature) for feature in info.features)
+            formats = [int(it[1]) for it in listed if it]
+            transport.cluster.format = max([transport.cluster.format, *formats])
+        return format <= transport.cluster.format
 
     def create_anchor(
         self,
@@ -140,12 +155,14 @@ class AnchorCalls:
     ) -> Anchor:
         """Replaces the fields that are passed; `None` clears one.
 
-        `position` moves the anchor and keeps its orientation, which a hosted anchor needs.
+        A `pose` without an orientation keeps the stored one, and so does any `position`.
         `merge_properties` sets single properties, and removes those whose value is `None`. With an
         `etag`, the call raises `EtagMismatch` if the anchor has changed since.
         """
         if position is not None and not isinstance(pose, Keep):
             raise ValueError("pass pose or position, not both")
+        if isinstance(pose, Pose) and pose.orientation is UNSET_ORIENTATION:
+            position = pose
         change, paths = _wire.update(
             position or pose,
             tags,
@@ -163,14 +180,9 @@ class AnchorCalls:
         request = pb.UpdateAnchorRequest(
             anchor=change, update_mask={"paths": paths}, request_id=_check.request_id(request_id)
         )
-        updated = _written(
+        return _written(
             self._calls.write("AnchorService/UpdateAnchor", request, pb.UpdateAnchorResponse).anchor
         )
-        is_turned_back = not isinstance(pose, Keep) and pose.orientation is UNSET_ORIENTATION
-        if is_turned_back and updated.feature_map:
-            problem = "a pose without an orientation has reset that of an anchor with a map"
-            warnings.warn(f"{problem}: pass position= to keep it", stacklevel=2)
-        return updated
 
     def delete_anchor(
         self, anchor: AnchorRef, *, etag: str | None = None, request_id: RequestId = None
