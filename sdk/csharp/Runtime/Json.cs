@@ -3,6 +3,7 @@
 using System;
 using System.Collections;
 using System.Collections.Generic;
+using System.Collections.ObjectModel;
 using System.Globalization;
 using System.IO;
 using System.Reflection;
@@ -33,9 +34,11 @@ namespace Anchorhold.Api
             // Every anchor does have all of no tags or properties.
             var isEmpty = value is "" || (name == nameof(Filter.TagsAny) && value is ICollection { Count: 0 });
             if (value != null && !isEmpty) return value;
-            throw new ArgumentException(
-                $"a filter's {name} must not be {(isEmpty ? "empty" : "null")}: it would match every anchor. Leave out a condition that you do not want");
+            throw Refusal(name, isEmpty ? "empty" : "null");
         }
+
+        public static ArgumentException Refusal(string name, string what) =>
+            new($"a filter's {name} must not be {what}: it would match every anchor. Leave out a condition that you do not want");
     }
 
     /// <summary>A unary method of the API. <see cref="Methods"/> has them all.</summary>
@@ -50,6 +53,48 @@ namespace Anchorhold.Api
 
 namespace Anchorhold
 {
+    /// <summary>
+    /// The tags of <see cref="Api.Filter.TagsAny"/>. A call refuses them if they were given and none is left, unless <c>Clear</c> has removed the condition.
+    /// </summary>
+    public sealed class AnyTags : Collection<string>
+    {
+        private bool isGiven;
+
+        /// <summary>No condition.</summary>
+        public AnyTags() { }
+
+        private AnyTags(List<string> tags) : base(tags) => isGiven = true;
+
+        /// <summary>Shares the list's items.</summary>
+        public static implicit operator AnyTags(List<string> tags) => tags == null ? null! : new AnyTags(tags);
+
+        /// <summary>The list that holds the tags.</summary>
+        public static implicit operator List<string>(AnyTags tags) => (List<string>)tags.Items;
+
+        /// <summary>Adds tags. Even none make it a condition.</summary>
+        public void AddRange(IEnumerable<string> tags)
+        {
+            isGiven = true;
+            ((List<string>)Items).AddRange(tags);
+        }
+
+        /// <inheritdoc/>
+        protected override void InsertItem(int index, string item)
+        {
+            isGiven = true;
+            base.InsertItem(index, item);
+        }
+
+        /// <inheritdoc/>
+        protected override void ClearItems()
+        {
+            isGiven = false;
+            base.ClearItems();
+        }
+
+        internal bool IsSent() => Count > 0 || (isGiven ? throw Api.Condition.Refusal(nameof(Api.Filter.TagsAny), "empty") : false);
+    }
+
     [AttributeUsage(AttributeTargets.Assembly | AttributeTargets.Property)]
     internal sealed class PreserveAttribute : Attribute { }
 
@@ -92,9 +137,12 @@ namespace Anchorhold
                 var values = property.ValueProvider!;
                 // Null for a field with presence, which is written even if it is zero or empty.
                 var initial = values.GetValue(Activator.CreateInstance(member.DeclaringType, nonPublic: true));
-                property.ShouldSerialize = initial is ICollection
-                    ? message => values.GetValue(message) is ICollection { Count: > 0 }
-                    : message => !Equals(values.GetValue(message), initial);
+                property.ShouldSerialize = initial switch
+                {
+                    AnyTags => message => ((AnyTags)values.GetValue(message)!).IsSent(),
+                    ICollection => message => values.GetValue(message) is ICollection { Count: > 0 },
+                    _ => message => !Equals(values.GetValue(message), initial),
+                };
                 return property;
             }
         }

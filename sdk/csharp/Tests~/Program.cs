@@ -75,6 +75,22 @@ var tests = new Dictionary<string, Func<Task>>
         await node.Client().CountAnchorsAsync(new() { Filter = new() { TagsAny = { "a" }, Creator = "ann" } });
         Equal(JArray.Parse("[{}, {'tagsAny': ['a'], 'creator': 'ann'}]"), node.Requests.Select(it => it.Body["filter"]));
     },
+    ["tags that are added to a filter never vanish"] = async () =>
+    {
+        var (node, filter, teams) = (new Node(Reply("{}")), new Filter(), new List<string> { "b" });
+        Task Count() => node.Client().CountAnchorsAsync(new() { Filter = filter });
+        filter.TagsAny.AddRange([]);
+        Equal(true, (await Throws<ArgumentException>(Count)).Message.Contains("TagsAny must not be empty"));
+        filter.TagsAny.AddRange(["a"]);
+        await Count();
+        filter.TagsAny.Clear();
+        await Count();
+        filter.TagsAny = teams;
+        await Count();
+        teams.Clear();
+        await Throws<ArgumentException>(Count);
+        Equal(JArray.Parse("[{'tagsAny': ['a']}, {}, {'tagsAny': ['b']}]"), node.Requests.Select(it => it.Body["filter"]));
+    },
     ["the pages of a count are added up"] = async () =>
     {
         var node = new Node(
@@ -171,6 +187,14 @@ var tests = new Dictionary<string, Func<Task>>
         await client.GetAnchorAsync("a");
         Equal(Reasons.CredentialExpired, (await Throws<AnchorholdException>(() => client.GetAnchorAsync("a"))).Reason);
         Equal(new[] { "t1", "t2", "t2", "t3" }, node.Requests.Select(it => it.Token));
+    },
+    ["a search is complete unless it allows a part"] = async () =>
+    {
+        var node = new Node(Reply("{}"), Reply("{}"));
+        var client = node.Client();
+        await client.LocateAsync(new LocateRequest());
+        await client.LocateAsync(new LocateRequest { AllowPartial = true });
+        Equal(JArray.Parse("[{'requireComplete': true}, {'allowPartial': true}]"), node.Requests.Select(it => it.Body));
     },
     ["a node is asked for a format until it has said yes"] = async () =>
     {

@@ -38,8 +38,10 @@ function entriesOf(path: string, value: unknown): [string, unknown][] {
   throw new TypeError(`${path} must be a plain object, an array or a string`);
 }
 
-/** For the requests of the device's module, which writes unset conditions as empty ones. */
+/** For requests whose empty conditions are unset ones: those of the device's module, and all without `strictFilters`. */
 export function withoutEmptyConditions(request: object): object {
-  const { filter } = request as { filter?: object };
-  return filter ? { ...request, filter: Object.fromEntries(Object.entries(filter).filter(([field, value]) => !isDropped(field, value))) } : request;
+  return Object.fromEntries(Object.entries(request).map(([name, filter]: [string, unknown]) => {
+    if (!FILTER_FIELDS.includes(name) || !filter || typeof filter !== "object") return [name, filter];
+    return [name, Object.fromEntries(Object.entries(filter).filter(([field, value]) => !isDropped(field, value)))];
+  }));
 }

@@ -8,7 +8,7 @@ import { type HedgePlan, Hedging } from "./hedge.js";
 import type { JpegEncoder } from "./jpeg.js";
 import { toJson } from "./json.js";
 import { sleep } from "./sleep.js";
-import { checkFilters } from "./strict-filters.js";
+import { checkFilters, withoutEmptyConditions } from "./strict-filters.js";
 
 export { sleep };
 
@@ -211,7 +211,7 @@ export class Transport {
     const effect = METHODS[method][1];
     const given = (request as { requestId?: string }).requestId;
     const requestId = effect === "write" ? (given === undefined || given === "" ? newRequestId() : given) : undefined;
-    const body = new TextEncoder().encode(toJson({ ...request, requestId }));
+    const body = new TextEncoder().encode(toJson({ ...withoutEmptyConditions(request), requestId }));
     const packed = body.length > GZIP_ABOVE_BYTES ? await gzip(body) : undefined;
     const headers = { "content-type": "application/json", ...(packed && { "content-encoding": "gzip" }) };
     const bytes = (packed ?? body).length;

@@ -3,6 +3,7 @@
 import type { WatchRequest, WatchResponse } from "./api.gen.js";
 import { AnchorholdError, isFailure, unanswered } from "./error.js";
 import { toJson } from "./json.js";
+import { withoutEmptyConditions } from "./strict-filters.js";
 import { type Init, pathOf, type RunOptions, sleep, type Transport } from "./transport.js";
 
 /** Silence after which a stream counts as broken. */
@@ -81,7 +82,7 @@ class Stream {
 
 function open(transport: Transport, request: Init<WatchRequest>, options: RunOptions): Promise<[Stream, WatchResponse]> {
   transport.checkFilters(request);
-  const message = new TextEncoder().encode(toJson(request));
+  const message = new TextEncoder().encode(toJson(withoutEmptyConditions(request)));
   const body = new Uint8Array(HEADER_BYTES + message.length);
   new DataView(body.buffer).setUint32(1, message.length);
   body.set(message, HEADER_BYTES);

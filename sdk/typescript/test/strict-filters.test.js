@@ -77,5 +77,6 @@ test("with strictFilters, a device still sends its module's requests", async (t)
 test("without strictFilters, an undefined property is an optional condition", async (t) => {
   const { client, requests } = await scripted(t, [EMPTY], { strictFilters: false });
   await client.countAnchors({ filter: { properties: { city: undefined }, creator: "", expression: "" } });
-  assert.deepEqual(requests[0].body.filter, { properties: {}, creator: "", expression: "" });
+  // A node would refuse the empty creator.
+  assert.deepEqual(requests[0].body.filter, { properties: {} });
 });

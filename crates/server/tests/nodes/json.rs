@@ -4,6 +4,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::LazyLock;
 
+use anchorhold_proto::admin_v1::FinalizeClusterRequest;
+use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::{Reason, v1};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -15,10 +17,11 @@ use tonic::codegen::http::{Request, Response};
 use tonic::transport::Channel;
 use tower::ServiceExt as _;
 
-use crate::cluster::{Cluster, geo};
+use crate::cluster::{ADMIN_KEY, Cluster, geo};
 
 const GET: &str = "/anchorhold.v1.AnchorService/GetAnchor";
 const CREATE: &str = "/anchorhold.v1.AnchorService/CreateAnchor";
+const COUNT: &str = "/anchorhold.v1.AnchorService/CountAnchors";
 const WATCH: &str = "/anchorhold.v1.WatchService/Watch";
 const JSON: &str = "application/json";
 const STREAM: &str = "application/connect+json";
@@ -318,5 +321,83 @@ async fn a_mask_removes_a_key_in_either_spelling_unless_both_are_stored() {
             left.is_null(),
             updated["message"].as_str().is_some_and(|it| it.contains("paths"))
         );
+    }
+}
+
+async fn finalize(cluster: &Cluster) {
+    let mut admin = ClusterServiceClient::new(cluster.authorized(0, ADMIN_KEY));
+    admin.finalize_cluster(FinalizeClusterRequest {}).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_in_another_charset_is_refused_unless_it_is_ascii() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.unfinalize().await;
+    let key = cluster.account("one", 1).await;
+    let text = |name: &[u8]| [br#"{"filter":{"creator":""#, name, br#""}}"#].concat();
+    let (ascii, utf8, latin1) = (text(b"Geneva"), text("Genève".as_bytes()), text(b"Gen\xe8ve"));
+    let utf16 = Vec::from_iter(ascii.iter().flat_map(|byte| [*byte, 0]));
+    let status = async |parameter: &str, body: &[u8]| {
+        let kind = format!("{JSON}{parameter}");
+        let response = post(cluster.channel(0), COUNT, &key, &kind, body.to_vec()).await;
+        let (status, reply) = (response.status().as_u16(), whole(response).await);
+        assert!(status == 200 || reply["message"].as_str().unwrap().contains("UTF-8"), "{reply}");
+        status
+    };
+    assert_eq!(status("; charset=iso-8859-1", &utf8).await, 200);
+    finalize(&cluster).await;
+    for (parameter, body, expected) in [
+        ("; charset=iso-8859-1", &ascii, 200),
+        ("; charset=iso-8859-1", &latin1, 415),
+        ("; v=1;Charset=\"Windows-1252\"", &utf8, 415),
+        ("; charset=utf-16le", &utf16, 415),
+        ("; charset=\"UTF-8\"", &utf8, 200),
+        ("; charset=utf-8", &latin1, 400),
+        ("", &latin1, 400),
+        ("", &utf16, 400),
+    ] {
+        assert_eq!(status(parameter, body).await, expected, "{parameter}");
+    }
+    let kind = format!("{STREAM}; charset=latin1");
+    let stream = post(cluster.channel(0), WATCH, &key, &kind, enveloped(&latin1)).await;
+    assert_eq!(stream.status(), 415);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_condition_is_refused_unless_the_client_states_all_defaults() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.unfinalize().await;
+    let key = cluster.account("one", 1).await;
+    let ask = async |path: &str, request: Value| {
+        whole(post(cluster.channel(0), path, &key, JSON, request.to_string().into()).await).await
+    };
+    ask(CREATE, json!({"anchor": {"pose": {"geo": {}}, "creator": "ann"}})).await;
+    assert_eq!(ask(COUNT, json!({"filter": {"creator": ""}})).await["count"], "1");
+    finalize(&cluster).await;
+    for (filter, field) in [
+        (json!({"creator": ""}), "creator"),
+        (json!({"creator": null}), "creator"),
+        (json!({"tagsAny": [], "tagsAll": [], "creator": "ann"}), "tags_any"),
+        (json!({"tags_any": null}), "tags_any"),
+        (json!({"linkedTo": ""}), "linked_to"),
+    ] {
+        let refused = ask(COUNT, json!({"filter": filter})).await;
+        assert!(refused["violations"][format!("filter.{field}")].is_string(), "{refused}");
+    }
+    let refused = ask(COUNT, json!({"filter": {"properties": {"owner": null}}})).await;
+    assert_eq!(refused["reason"], "FIELD_INVALID");
+    let localize = "/anchorhold.v1.LocalizationService/Localize";
+    let refused = ask(localize, json!({"linkedFilter": {"creator": ""}})).await;
+    assert!(refused["violations"]["linked_filter.creator"].is_string(), "{refused}");
+    let watch = enveloped(br#"{"filter":{"tagsAny":[]}}"#);
+    let end = next(post(cluster.channel(0), WATCH, &key, STREAM, watch).await.body_mut()).await;
+    assert_eq!(end["error"]["reason"], "FIELD_INVALID");
+
+    let defaults = json!({
+        "properties": {}, "tagsAll": [], "tagsAny": [], "creator": "", "linkedTo": null,
+        "featureMapFormat": "", "expression": "",
+    });
+    for filter in [defaults, json!({"tagsAll": [], "expression": ""}), Value::Null] {
+        assert_eq!(ask(COUNT, json!({"filter": filter})).await["count"], "1");
     }
 }

@@ -171,7 +171,8 @@ fn csharp_doc(indent: usize, text: &str) -> String {
 }
 
 fn csharp_property(field: &FieldDescriptor) -> String {
-    let kind = field_type(field, csharp_name, "List<%>", "Dictionary<string, %>");
+    let list = if field.name() == "tags_any" { "AnyTags" } else { "List<%>" };
+    let kind = field_type(field, csharp_name, list, "Dictionary<string, %>");
     let (nullable, initial) = match kind.as_str() {
         _ if field.supports_presence() => ("?", ""),
         _ if field.is_list() || field.is_map() => ("", " = new();"),

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_consensus::seams::BoxFuture;
 use anchorhold_proto::{Failure, Reason};
 use axum::http::{Request, Response, header};
@@ -164,7 +165,9 @@ where
             let meter =
                 Meter::new(received.clone(), holder.clone(), rule.method, &door.core.limits);
             let (body, _reservation) = match json {
-                Some(json) => json.request(body, meter),
+                Some(json) => {
+                    json.request(body, meter, door.core.host.protocol().has_format(FORMAT_10))
+                }
                 None if rule.shape == Shape::Multiplexed => (body, Default::default()),
                 None => meter.wrap(body),
             };

@@ -6,7 +6,9 @@
 //!
 //! Source: <https://connectrpc.com/docs/protocol>.
 
+mod charset;
 mod error;
+mod filter;
 mod get;
 mod json;
 mod mask;
@@ -180,9 +182,10 @@ fn to_grpc(request: &mut Request<Body>) -> Result<Transcoder, Box<Response<Body>
     }
     let length = headers.remove(header::CONTENT_LENGTH);
     let length = length.and_then(|length| length.to_str().ok()?.parse().ok());
+    let has_other_charset = charset::is_other(headers);
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     *request.version_mut() = Version::HTTP_2;
-    let transcoder = Transcoder { rpc, codec, length, is_gzip, takes_gzip };
+    let transcoder = Transcoder { rpc, codec, length, is_gzip, takes_gzip, has_other_charset };
     request.extensions_mut().insert(transcoder);
     Ok(transcoder)
 }
@@ -217,6 +220,12 @@ fn unsupported_encoding(rpc: &Rpc, codec: Codec) -> Response<Body> {
 async fn from_grpc(response: Response<Body>, transcoder: Transcoder) -> Response<Body> {
     let (mut parts, body) = response.into_parts();
     let frames = match Status::from_header_map(&parts.headers) {
+        Some(status) if transcoder.has_other_charset && charset::was_refused(&status) => {
+            remove_grpc_headers(&mut parts);
+            let mut response = error::of_call(parts, &status);
+            *response.status_mut() = StatusCode::UNSUPPORTED_MEDIA_TYPE;
+            return response;
+        }
         Some(status) => stream::iter([Err(status)]).left_stream(),
         None => BodyStream::new(body).and_then(|frame| future::ready(data(frame))).right_stream(),
     };

@@ -23,7 +23,7 @@ use prost_types::{FieldMask, FileDescriptorSet};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::{COMPRESSED, envelope, mask, split_envelope};
+use super::{COMPRESSED, charset, envelope, filter, mask, split_envelope};
 use crate::api::middleware::request_budget::{HEADER_BYTES, Meter, RequestBudget, Reservation};
 use crate::limits::fair_budget::Share;
 
@@ -85,6 +85,8 @@ pub(in crate::api) struct Transcoder {
     pub(super) is_gzip: bool,
     /// Whether the response may be compressed.
     pub(super) takes_gzip: bool,
+    /// Whether the request declares another charset than UTF-8.
+    pub(super) has_other_charset: bool,
 }
 
 impl Rpc {
@@ -140,7 +142,7 @@ impl Rpc {
     }
 
     /// A request's binary form.
-    fn read(&self, json: &[u8]) -> Result<Vec<u8>, Failure> {
+    fn read(&self, json: &[u8], is_finalized: bool) -> Result<Vec<u8>, Failure> {
         let json = json.strip_prefix(BYTE_ORDER_MARK).unwrap_or(json);
         let long = scan(json)?;
         if !long.is_empty() {
@@ -148,6 +150,11 @@ impl Rpc {
             self.parse(&with_placeholders(json, &long))?;
         }
         let message = self.parse(json)?;
+        if is_finalized
+            && ["filter", "linked_filter"].iter().any(|it| message.has_field_by_name(it))
+        {
+            filter::check(json)?;
+        }
         if self.request_with_paths.is_none() {
             return Ok(message.encode_to_vec());
         }
@@ -178,7 +185,13 @@ impl Rpc {
 
 impl Transcoder {
     /// The request as gRPC's body. It is received, counted and converted when that body is read.
-    pub(in crate::api) fn request(self, body: Body, meter: Meter) -> (Body, Reservation) {
+    /// Until the cluster is finalized, all passes that 0.8.0 accepts.
+    pub(in crate::api) fn request(
+        self,
+        body: Body,
+        meter: Meter,
+        is_finalized: bool,
+    ) -> (Body, Reservation) {
         let gzip_at = self.is_gzip.then_some(if self.rpc.is_stream { HEADER_BYTES } else { 0 });
         meter.wrap_converted(body, self.length, gzip_at, move |content, meter| {
             let (message, is_compressed) = match split_envelope(&content) {
@@ -195,7 +208,10 @@ impl Transcoder {
             let inflated = inflated.transpose()?;
             let message = inflated.as_deref().unwrap_or(message);
             match self.codec {
-                Codec::Json => Ok(envelope(0, &self.rpc.read(message)?)),
+                Codec::Json => {
+                    charset::check(message, self.has_other_charset, is_finalized)?;
+                    Ok(envelope(0, &self.rpc.read(message, is_finalized)?))
+                }
                 Codec::Proto => Ok(envelope(0, message)),
             }
         })
@@ -358,7 +374,9 @@ mod tests {
     use super::*;
 
     fn read(method: &str, json: &str) -> Result<Vec<u8>, Failure> {
-        Rpc::at(&format!("/anchorhold.v1.AnchorService/{method}")).unwrap().read(json.as_bytes())
+        Rpc::at(&format!("/anchorhold.v1.AnchorService/{method}"))
+            .unwrap()
+            .read(json.as_bytes(), true)
     }
 
     #[test]

@@ -1,0 +1,43 @@
+//! Refuses a condition of a filter that JSON gives as empty. Protobuf would drop it, and every anchor
+//! would match.
+
+use anchorhold_proto::FieldError;
+use anchorhold_proto::text::snake_case;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+/// The conditions that tell users' anchors apart.
+const SELECTING: [&str; 3] = ["creator", "tags_any", "linked_to"];
+/// The other fields of a filter in 0.8.0. A client that states all of them too writes out default values,
+/// so its empty conditions are unset ones.
+const OTHERS: [&str; 4] = ["properties", "tags_all", "feature_map_format", "expression"];
+
+#[derive(Deserialize)]
+struct Filters {
+    filter: Option<Map<String, Value>>,
+    #[serde(alias = "linkedFilter")]
+    linked_filter: Option<Map<String, Value>>,
+}
+
+/// Checks the filters of a request that has been parsed already.
+pub(super) fn check(json: &[u8]) -> Result<(), FieldError> {
+    let Filters { filter, linked_filter } =
+        serde_json::from_slice(json).map_err(|error| FieldError::invalid("request", error))?;
+    for (name, filter) in [("filter", filter), ("linked_filter", linked_filter)] {
+        let fields = filter.iter().flatten().map(|(field, value)| (snake_case(field), value));
+        let fields = Vec::from_iter(fields);
+        if SELECTING.iter().chain(&OTHERS).all(|name| fields.iter().any(|it| it.0 == *name)) {
+            continue;
+        }
+        let is_empty = |it: &Value| {
+            it.is_null() || it.as_str() == Some("") || it.as_array().is_some_and(Vec::is_empty)
+        };
+        let dropped = fields.iter().find(|it| SELECTING.contains(&it.0.as_str()) && is_empty(it.1));
+        if let Some((field, _)) = dropped {
+            let problem = "must not be empty or null: it would match every anchor. Leave out a \
+                           condition that you do not want";
+            return Err(FieldError::invalid(format!("{name}.{field}"), problem));
+        }
+    }
+    Ok(())
+}
