@@ -224,8 +224,14 @@ async fn a_listing_has_all_anchors_unless_it_has_a_limit() {
     shell.json(&["import", &file]);
     assert_eq!(list(&shell.json(&["anchor", "list"])).len(), 1_100);
     assert_eq!(list(&shell.json(&["anchor", "list", "--limit=1001"])).len(), 1_001);
-    let printed =
-        |format| String::from_utf8(shell.run(&["anchor", "list", format]).stdout).unwrap();
+    let printed = |format| {
+        let mut command = Command::new(binary::anchorhold().unwrap());
+        command
+            .env("ANCHORHOLD_ENDPOINTS", &shell.endpoints)
+            .env("ANCHORHOLD_API_KEY", &shell.api_key);
+        String::from_utf8(command.args(["anchor", "list", format]).output().unwrap().stdout)
+            .unwrap()
+    };
     assert_eq!(printed("-otable").lines().count(), 1 + 1_100);
     assert_eq!(printed("-oyaml").lines().filter(|line| line.starts_with("- ")).count(), 1_100);
 }
