@@ -368,9 +368,12 @@ export class Board {
   private findAgain(): void {
     this.keepStalePoses();
     const { anchors, hint, floor } = this.resolver;
-    if (anchors.length === 0 && hint !== "choose_floor") return this.resolver.refresh();
-    this.resolver.reset();
-    this.resolver.setFloor(floor);
+    if (anchors.length > 0 || hint === "choose_floor") {
+      this.resolver.reset();
+      this.resolver.setFloor(floor);
+    } else {
+      this.resolver.refresh();
+    }
   }
 
   /** The stored anchor comes back through the mirror, as other users' anchors do. */

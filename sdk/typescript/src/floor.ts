@@ -30,7 +30,7 @@ export function floorsOf(tags: readonly string[] | undefined): string[] {
 }
 
 /** The anchor with the tag of its floor. A tag that it has already can stand in for `floor`. */
-export function withFloorTag({ floor, ...anchor }: AnchorToHost): Init<Anchor> {
+export function withFloorTag({ floor, ...anchor }: Init<Anchor> & Partial<AnchorToHost>): Init<Anchor> {
   const tagged = floorsOf(anchor.tags);
   if (floor === undefined && tagged.length === 0) throw new TypeError(`hosting needs the anchor's floor: ${BOTH_WAYS}`);
   if (floor === null && tagged.length > 0) throw new RangeError(`floor is null, but a tag names one: write floor: "${tagged[0]}"`);
