@@ -397,7 +397,9 @@ async fn an_empty_condition_is_refused_unless_the_client_states_all_defaults() {
         "properties": {}, "tagsAll": [], "tagsAny": [], "creator": "", "linkedTo": null,
         "featureMapFormat": "", "expression": "",
     });
-    for filter in [defaults, json!({"tagsAll": [], "expression": ""}), Value::Null] {
+    let of_old_device =
+        json!({"properties": {}, "tagsAll": [], "tagsAny": [], "creator": "", "linkedTo": ""});
+    for filter in [defaults, of_old_device, json!({"tagsAll": [], "expression": ""}), Value::Null] {
         assert_eq!(ask(COUNT, json!({"filter": filter})).await["count"], "1");
     }
 }

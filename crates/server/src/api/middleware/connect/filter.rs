@@ -8,9 +8,9 @@ use serde_json::{Map, Value};
 
 /// The conditions that tell users' anchors apart.
 const SELECTING: [&str; 3] = ["creator", "tags_any", "linked_to"];
-/// The other fields of a filter in 0.8.0. A client that states all of them too writes out default values,
-/// so its empty conditions are unset ones.
-const OTHERS: [&str; 4] = ["properties", "tags_all", "feature_map_format", "expression"];
+/// A client that states these fields too writes out default values, so its empty conditions are unset ones.
+/// The device library of 0.8.0 does that for these five fields only.
+const OTHERS: [&str; 2] = ["properties", "tags_all"];
 
 #[derive(Deserialize)]
 struct Filters {
