@@ -371,7 +371,7 @@ async fn an_empty_condition_is_refused_unless_the_client_states_all_defaults() {
     let ask = async |path: &str, request: Value| {
         whole(post(cluster.channel(0), path, &key, JSON, request.to_string().into()).await).await
     };
-    ask(CREATE, json!({"anchor": {"pose": {"geo": {}}, "creator": "ann"}})).await;
+    let created = ask(CREATE, json!({"anchor": {"pose": {"geo": {}}, "creator": "ann"}})).await;
     assert_eq!(ask(COUNT, json!({"filter": {"creator": ""}})).await["count"], "1");
     finalize(&cluster).await;
     for (filter, field) in [
@@ -379,6 +379,8 @@ async fn an_empty_condition_is_refused_unless_the_client_states_all_defaults() {
         (json!({"creator": null}), "creator"),
         (json!({"tagsAny": [], "tagsAll": [], "creator": "ann"}), "tags_any"),
         (json!({"tags_any": null}), "tags_any"),
+        (json!({"properties": {}, "tagsAll": [], "tagsAny": []}), "tags_any"),
+        (json!({"properties": {}, "tagsAll": [], "tagsAny": [], "linkedTo": ""}), "linked_to"),
         (json!({"linkedTo": ""}), "linked_to"),
     ] {
         let refused = ask(COUNT, json!({"filter": filter})).await;
@@ -401,5 +403,12 @@ async fn an_empty_condition_is_refused_unless_the_client_states_all_defaults() {
         json!({"properties": {}, "tagsAll": [], "tagsAny": [], "creator": "", "linkedTo": ""});
     for filter in [defaults, of_old_device, json!({"tagsAll": [], "expression": ""}), Value::Null] {
         assert_eq!(ask(COUNT, json!({"filter": filter})).await["count"], "1");
+    }
+    // The downloads of the TypeScript SDK of 0.8.0.
+    let id = created["anchor"]["id"].as_str().unwrap();
+    for (field, value) in [("featureMapFormat", "orb/1"), ("linkedTo", id)] {
+        let filter = json!({"properties": {}, "tagsAll": [], "tagsAny": [], field: value});
+        let reply = ask(COUNT, json!({"filter": filter})).await;
+        assert!(reply["reason"].is_null(), "{reply}");
     }
 }
