@@ -134,7 +134,7 @@ def resolve_beside_scans(cluster: Demo, api: Api) -> None:
     scene, at = cluster.data / "scene", {"latitude_deg": 47.0, "longitude_deg": 8.0}
     room = api.call("CreateAnchor", anchor={"pose": {"geo": at}}).anchor.id
     folders = f"--model={scene}/sparse", f"--images={scene}/images"
-    cluster.run("anchor", "map", "build", room, *folders, key=api.key)
+    cluster.run("anchor", "map", "build", room, *folders, "--no-floor", key=api.key)
     pixels = cv2.imread(str(scene / "queries/query-1.png"), cv2.IMREAD_GRAYSCALE).tobytes()
     camera = {"model": "SIMPLE_PINHOLE", "width": 400, "height": 300, "params": [346, 200, 150]}
     request = {"observation": {"camera": camera, "pixels": pixels}, "position": {"geo": at}}

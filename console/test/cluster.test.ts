@@ -346,7 +346,7 @@ const scene = (path: string): string => join(demo.data_dir, "scene", path);
 
 await step("a chosen photo is localized against the plan's anchors, and its camera is drawn", async () => {
   const id = idIn(await demo.run("anchor", "create", "--space", "3", "--x", "10", "--y", "20", "--z", "0"));
-  await demo.run("anchor", "map", "build", id, "--model", scene("sparse"), "--images", scene("images"));
+  await demo.run("anchor", "map", "build", id, "--no-floor", "--model", scene("sparse"), "--images", scene("images"));
   await search("space:3");
   await shows(page, "#results dl", /Landmarks\s*[\d,]+ SIFT/);
   const [chooser] = await Promise.all([page.waitForEvent("filechooser"), page.getByRole("button", { name: "Choose a photo" }).click()]);

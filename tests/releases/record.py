@@ -159,7 +159,7 @@ def write_landmark_map(cluster: Cluster) -> None:
     """Gives the anchor `alias:room` a map of the scene that the demo has rendered."""
     anchor = cluster.json("anchor", "put", "--lat=47", "--lon=8", "--alias=room")["id"]
     scene = ["--model=demo/scene/sparse", "--images=demo/scene/images"]
-    cluster.run("anchor", "map", "build", anchor, *scene, "--landmarks=300")
+    cluster.run("anchor", "map", "build", anchor, *scene, "--landmarks=300", "--no-floor")
     (cluster.root / "demo/scene/queries/query-1.png").rename(cluster.root / "query.png")
 
 

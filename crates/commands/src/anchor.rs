@@ -5,6 +5,7 @@ mod feature_map;
 pub(crate) mod localize;
 pub mod locate;
 mod map_build;
+mod map_floor;
 mod map_parts;
 pub mod query;
 pub(crate) mod record;

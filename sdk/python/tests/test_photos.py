@@ -96,7 +96,7 @@ class Photos(unittest.TestCase):
     def test_the_examples_of_the_manual_run(self):
         anchor = self.client.create_anchor(ah.GeoPose(47.3769, 8.5417))
         folders = "--model", str(self.scene / "sparse"), "--images", str(self.scene / "images")
-        self.cluster.command("anchor", "map", "build", anchor.id, *folders)
+        self.cluster.command("anchor", "map", "build", anchor.id, *folders, "--no-floor")
 
         printed = self.run_examples(
             "docs/apps/photos.md", "queries/query-1.png", "47.377", "8.5417"

@@ -105,7 +105,7 @@ class Recipes(unittest.TestCase):
 
     def check_resolve_log(self, client, found, unused):
         folders = "--model=demo/scene/sparse", "--images=demo/scene/images"
-        command("anchor", "map", "build", found.id, *folders)
+        command("anchor", "map", "build", found.id, *folders, "--no-floor")
         client.set_feature_map(unused, client.get_feature_map(found))
         command("export", "anchors.ndjson")
         os.environ["ANCHORHOLD_API_KEY"] = client.create_token("ann", search=True).secret

@@ -11,6 +11,7 @@ use anchorhold_proto::convert::{accuracy_warning, transform_from_wire};
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
+use crate::anchor::map_floor::FloorArgs;
 use crate::anchor::query::{direction, transform};
 use crate::context::Context;
 use crate::context::exit::{Exit, Failure};
@@ -29,6 +30,8 @@ pub(crate) struct BuildArgs {
     /// The folder of the photos [default: where the model's tools put them]
     #[arg(long, value_name = "DIR")]
     images: Option<PathBuf>,
+    #[command(flatten)]
+    floor: FloorArgs,
     /// Leave out photos that the model names but that are not there, or whose pose was lost
     #[arg(long)]
     skip_missing: bool,
@@ -96,7 +99,9 @@ pub(crate) async fn run(context: &Context, args: BuildArgs) -> anyhow::Result<()
     let model = read_model(&args)?;
     let client = context.client().await?;
     // Before the long work, so that a wrong id or key wastes no time.
-    let pose = client.get_anchor(args.id.as_str()).await?.anchor.and_then(|anchor| anchor.pose);
+    let stored = client.get_anchor(args.id.as_str()).await?.anchor.unwrap_or_default();
+    args.floor.check(&stored)?;
+    let pose = stored.pose;
     let origin = args.origin.unwrap_or_default();
     let down = args.gravity.map(|gravity| transform_from_wire(origin).inverse() * gravity.down());
     let gravity = down.map(|down| Gravity::new(down.into())).transpose()?;
@@ -108,10 +113,12 @@ pub(crate) async fn run(context: &Context, args: BuildArgs) -> anyhow::Result<()
     let BuiltMap { map, summary } = tokio::task::block_in_place(|| build(&model, origin, &config))?;
     let feature_map = landmark_map_to_wire(&map, gravity);
     let (format, size_bytes) = (feature_map.format.clone(), feature_map.content.len() as u64);
+    // Before the map, so that the anchor is never found without its floor.
+    let etag = args.floor.store(&client, &args.id, args.etag).await?;
     let request = v1::SetFeatureMapRequest {
         id: args.id.clone(),
         feature_map: Some(feature_map),
-        etag: args.etag.unwrap_or_default(),
+        etag: etag.unwrap_or_default(),
         ..Default::default()
     };
     let anchor = client.set_feature_map(request).await?.anchor.unwrap_or_default();

@@ -47,16 +47,24 @@ impl Shell {
         let (id, model, images) = (text(&anchor["id"]), scene.join("sparse"), scene.join("images"));
         let line =
             ["anchor", "map", "build", id, "--model", name(&model), "--images", name(&images)];
-        let built = self.json(&[&line, more].concat());
+        let built = self.json(&[&line[..], &["--no-floor"], more].concat());
         assert_eq!(built["photos_used"], built["photos"], "{built}");
         id.to_owned()
     }
 }
 
 fn an_anchor_with_a_floor_is_trusted_on_it(shell: &Shell, scene: &Path, view: &PosedPhoto) {
-    let (id, camera) = (shell.mapped_anchor(["49", "8"], scene, &[]), Scene::camera().to_string());
-    shell.json(&["anchor", "update", &id, "--tag", "floor:3"]);
-    let line = ["localize", name(&view.path), "--anchor", &id, "--camera", &camera];
+    let anchor = shell.json(&["anchor", "create", "--lat=49", "--lon=8", "--tag=door"]);
+    let (id, camera) = (text(&anchor["id"]), Scene::camera().to_string());
+    let images = scene.join("images");
+    let build = ["anchor", "map", "build", id, "--model", name(scene), "--images", name(&images)];
+    shell.fails(&build, USAGE, "--floor 3 in a building with several floors, or --no-floor");
+    shell.json(&[&build[..], &["--floor= 3", "--etag", text(&anchor["etag"])]].concat());
+    assert_eq!(list(&shell.json(&["anchor", "get", id])["tags"]), ["door", "floor:3"]);
+    for flag in ["--no-floor", "--floor=4"] {
+        shell.fails(&[&build[..], &[flag]].concat(), USAGE, "on floor \"3\"");
+    }
+    let line = ["localize", name(&view.path), "--anchor", id, "--camera", &camera];
     let found = &shell.json(&line)["anchors"][0];
     assert!(found["trusted"] == false && text(&found["warning"]).contains("--floor"), "{found}");
     assert_eq!(shell.json(&[&line[..], &["--floor=3"]].concat())["anchors"][0]["trusted"], true);
@@ -144,6 +152,7 @@ fn a_moved_anchor_is_found_by_radio_and_placed_in_a_session(
         name(scene),
         "--images",
         name(&some),
+        "--no-floor",
     ];
     shell.fails(&build, USAGE, "--skip-missing");
     let built = shell
