@@ -48,6 +48,8 @@ const ACCURACY_M_MAX = 50;
 const MOVED_M_MAX = 25;
 /** A platform anchor that moves this far has followed the tracker. One that stays may be right, or late. */
 const CORRECTION_M_MIN = 0.05;
+/** A reset makes the resolver measure a climb anew. So after half of its 2 m, the user is asked for the floor again. */
+const CLIMB_M_MAX = 1;
 const METERS_PER_DEG = 111_320;
 /** How long a delete waits for the network. */
 const DELETE_TIMEOUT_MS = 300_000;
@@ -86,6 +88,8 @@ export class Board {
   deletesInFlight = 0;
   /** Whether the user has named a floor, and so is in a building that has several. */
   private usesFloors = false;
+  /** The camera's first height since the user named the floor. */
+  private floorHeightM: number | undefined;
   /** By alias: where the user has put places and notes in this reference space. It stands in until the camera finds their place. */
   private readonly placedAt = new Map<string, Vector3>();
   /** Keeps the surroundings from before the user adds a place. Nothing of it is sent until then. */
@@ -218,6 +222,7 @@ export class Board {
       this.resolver.refresh();
       return;
     }
+    this.floorHeightM ??= view.pose.position.y;
     let frame: Frame | undefined;
     const read = (): Frame => (frame ??= view.read());
     if (capture.wants(view.pose)) capture.add(read());
@@ -243,6 +248,7 @@ export class Board {
   /** Takes the user's floor, or none for an empty name. Unless that answers the resolver, they have changed floors, and all begins anew. */
   changeFloor(name: string): void {
     this.usesFloors = name !== "";
+    this.floorHeightM = undefined;
     if (!name || this.resolver.hint !== "choose_floor") {
       this.scan = undefined;
       this.reset();
@@ -370,7 +376,8 @@ export class Board {
     const { anchors, hint, floor } = this.resolver;
     if (anchors.length > 0 || hint === "choose_floor") {
       this.resolver.reset();
-      this.resolver.setFloor(floor);
+      const heightM = this.lastView.pose?.position.y ?? 0;
+      if (Math.abs(heightM - (this.floorHeightM ?? heightM)) < CLIMB_M_MAX) this.resolver.setFloor(floor);
     } else {
       this.resolver.refresh();
     }

@@ -76,10 +76,10 @@ function onlineBoard(...anchors: Anchor[]): { board: Board; resolver: { anchors:
   return { board, resolver, answers };
 }
 
-function jump(board: Board): void {
+function jump(board: Board, heightM = 0): void {
   const lens = { width: 8, height: 6, fx: 4, fy: 4, cx: 4, cy: 3 };
   for (const x of [0, 1]) {
-    const pose = { ...POSE, position: { x, y: 0, z: 0 } };
+    const pose = { ...POSE, position: { x, y: x * heightM, z: 0 } };
     board.see({ pose, lens, aim: AT, read: () => ({ pose, camera: lens, pixels: new Uint8Array(48) }) }, 400 * x);
   }
 }
@@ -110,6 +110,15 @@ void test("the floor and its places outlast a jump, but not a change of the floo
   assert.deepEqual([resolver.anchors, resolver.floor, drawn()], [[], "2", "second,any,note of second,note of any"]);
   board.changeFloor("");
   assert.equal(drawn(), "");
+});
+
+void test("a jump halfway up the stairs does not keep the floor", () => {
+  const anchor = placeOn("own", "floor:1");
+  const { board, resolver } = onlineBoard(anchor);
+  board.changeFloor("1");
+  resolver.anchors = [{ anchor, pose: POSE, inliers: 50 }];
+  jump(board, 1.5);
+  assert.deepEqual([resolver.anchors, resolver.floor, board.needsFloor], [[], null, true]);
 });
 
 void test("the user is asked for the floor when the resolver needs it or has forgotten it, and an answer keeps its results", () => {
