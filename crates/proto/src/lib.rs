@@ -29,6 +29,7 @@ mod json;
 pub mod limits;
 pub mod page_token;
 pub mod query;
+mod range_map;
 pub mod reason;
 mod resume_token;
 #[cfg(feature = "services")]
@@ -44,6 +45,7 @@ pub use credential::Credential;
 pub use failure::{Failure, ReceivedFailure, reason_of};
 pub use field::FieldError;
 pub use page_token::{PageToken, QueryHash};
+pub use range_map::RangeMap;
 pub use reason::{NextMove, Reason};
 pub use resume_token::{ExpiryCursor, ResumeToken, WatchPosition};
 #[cfg(feature = "services")]

@@ -224,14 +224,15 @@ reasons! {
          was changed.";
 
     ResumeTokenExpired = "RESUME_TOKEN_EXPIRED", OutOfRange, Reread,
-        "No replica keeps the changes since the resume token any more. Discard what was built from the \
-         stream, and watch again with `include_existing` and no token.";
+        "No replica keeps the changes since the resume token any more. Resume with `catch_up`, or discard \
+         what was built from the stream, and watch again with `include_existing` and no token.";
     ResumeTokenLost = "RESUME_TOKEN_LOST", FailedPrecondition, Reread,
         "A region failover may have undone changes that the watch has delivered. Discard what was built \
          from the stream, and watch again with `include_existing` and no token.";
     WatchFellBehind = "WATCH_FELL_BEHIND", ResourceExhausted, Reread,
         "The stream was read too slowly, or its replicas restarted, and the next changes are not kept any \
-         more. Discard what was built from it, and watch again with `include_existing` and no token.";
+         more. Resume with `catch_up`, or discard what was built from it, and watch again with \
+         `include_existing` and no token.";
 
     NotLeader = "NOT_LEADER", Unavailable, Retry,
         "The node does not lead the shard and could not forward the request. `leader` names the \

@@ -8,15 +8,18 @@ use bytes::{Buf, BufMut, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::session_token::{get_key, get_varint, put_key, put_varint};
-use crate::{FieldError, QueryHash, Reason, text};
+use crate::{FieldError, QueryHash, RangeMap, Reason, text};
 
 /// How far a watch has come.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResumeToken {
-    /// Sorted and disjoint. Neighbors that touch have different positions.
-    spans: Vec<(KeyRange, WatchPosition)>,
+    /// From where changes are followed.
+    pub positions: RangeMap<WatchPosition>,
     /// The first key whose existing anchor has yet to be sent; `None` if there is none.
     pub unlisted: Option<Key>,
+    /// The keys that a watch with `catch_up` has yet to list, each with the revision up to which the
+    /// client has their changes.
+    pub outdated: RangeMap<u64>,
 }
 
 /// How far a watch has come for some keys.
@@ -40,6 +43,8 @@ pub struct ExpiryCursor {
 }
 
 const FORMAT: u8 = 1;
+/// The format of a token with outdated keys, which come before the positions.
+const FORMAT_OUTDATED: u8 = 2;
 /// Characters of a token, at most: room for 20,000 ranges.
 const TEXT_BYTES_MAX: usize = 2 << 20;
 /// Entry flags: the range begins where the one before ended; the range reaches the last key.
@@ -59,83 +64,42 @@ impl ExpiryCursor {
 }
 
 impl ResumeToken {
-    /// The ranges with their positions, in key order.
-    pub fn spans(&self) -> &[(KeyRange, WatchPosition)] {
-        &self.spans
+    /// Whether some keys have yet to be listed.
+    pub fn is_listing(&self) -> bool {
+        self.unlisted.is_some() || !self.outdated.spans.is_empty()
     }
 
-    /// The spans that overlap a range.
-    pub fn overlapping(&self, range: &KeyRange) -> &[(KeyRange, WatchPosition)] {
-        &self.spans[self.indexes(range)]
-    }
-
-    /// Whether every key of a range has a position.
-    pub fn covers(&self, range: &KeyRange) -> bool {
-        let mut next = Some(range.start);
-        for (span, _) in self.overlapping(range) {
-            if next.is_some_and(|next| next < span.start) {
-                return false;
-            }
-            next = span.end;
-        }
-        next.is_none_or(|start| KeyRange { start, end: range.end }.is_empty())
-    }
-
-    /// Gives the keys of a range a position; `None` forgets them.
-    pub fn set(&mut self, range: KeyRange, position: Option<WatchPosition>) {
-        if range.is_empty() {
-            return;
-        }
-        let indexes = self.indexes(&range);
-        let old = &self.spans[indexes.clone()];
-        let before =
-            old.first().map(|(old, at)| (KeyRange { end: Some(range.start), ..*old }, *at));
-        let after =
-            old.last().zip(range.end).map(|((old, at), start)| (KeyRange { start, ..*old }, *at));
-        let new = [before, position.map(|position| (range, position)), after];
-        self.spans.splice(indexes, new.into_iter().flatten().filter(|(it, _)| !it.is_empty()));
-        self.spans.dedup_by(|(next, next_at), (before, before_at)| {
-            let is_one = before.end == Some(next.start) && before_at == next_at;
-            if is_one {
-                before.end = next.end;
-            }
-            is_one
-        });
-    }
-
-    fn indexes(&self, range: &KeyRange) -> std::ops::Range<usize> {
-        let spans = &self.spans;
-        let first = spans.partition_point(|(it, _)| it.end.is_some_and(|end| end <= range.start));
-        let end = spans.partition_point(|(it, _)| range.end.is_none_or(|end| it.start < end));
-        first..end.max(first)
+    /// Whether no page is to come for a key.
+    pub fn has_listed(&self, key: Key) -> bool {
+        self.unlisted.is_none_or(|first| key < first) && self.outdated.get(key).is_none()
     }
 
     /// The token's text for a query.
     pub fn encode(&self, query: QueryHash) -> String {
-        let mut bytes = BytesMut::with_capacity(64 + 24 * self.spans.len());
-        bytes.put_u8(FORMAT);
+        let (positions, outdated) = (self.positions.spans(), self.outdated.spans());
+        let mut bytes = BytesMut::with_capacity(64 + 24 * (positions.len() + outdated.len()));
+        bytes.put_u8(if outdated.is_empty() { FORMAT } else { FORMAT_OUTDATED });
         bytes.put_u64(query.0);
         bytes.put_u8(self.unlisted.is_some().into());
         if let Some(key) = self.unlisted {
             put_key(&mut bytes, key.0);
         }
+        if !outdated.is_empty() {
+            put_varint(&mut bytes, outdated.len() as u64);
+        }
         let mut end_before = None;
-        for (range, position) in &self.spans {
-            let touches = end_before == Some(range.start);
-            let endless = if range.end.is_none() { ENDLESS } else { 0 };
-            bytes.put_u8(if touches { TOUCHES } else { 0 } | endless);
-            if !touches {
-                put_key(&mut bytes, range.start.0);
-            }
-            if let Some(end) = range.end {
-                put_key(&mut bytes, end.0);
-            }
+        for (range, revision) in outdated {
+            put_range(&mut bytes, range, &mut end_before);
+            put_varint(&mut bytes, *revision);
+        }
+        end_before = None;
+        for (range, position) in positions {
+            put_range(&mut bytes, range, &mut end_before);
             put_varint(&mut bytes, position.incarnation.into());
             put_varint(&mut bytes, position.revision);
             put_varint(&mut bytes, position.expired.time.0);
             // Nearly always the last key, whose complement takes one byte.
             put_key(&mut bytes, !position.expired.key.0);
-            end_before = range.end;
         }
         let checksum = text::fnv1a(&bytes);
         bytes.put_u64(checksum);
@@ -166,30 +130,57 @@ impl ResumeToken {
         }
         let bytes = text::from_hex(token)?;
         let (mut body, checksum) = bytes.split_last_chunk::<8>()?;
-        if u64::from_be_bytes(*checksum) != text::fnv1a(body) || body.try_get_u8().ok()? != FORMAT {
+        if u64::from_be_bytes(*checksum) != text::fnv1a(body) {
             return None;
         }
-        let query = body.try_get_u64().ok()?;
+        let (format, query) = (body.try_get_u8().ok()?, body.try_get_u64().ok()?);
         let has_unlisted = body.try_get_u8().ok()? != 0;
         let unlisted = if has_unlisted { Some(Key(get_key(&mut body)?)) } else { None };
-        let (mut spans, mut end_before) = (Vec::new(), Some(Key::FIRST));
+        let mut token = Self { unlisted, ..Self::default() };
+        let outdated = match format {
+            FORMAT => 0,
+            FORMAT_OUTDATED => get_varint(&mut body)?,
+            _ => return None,
+        };
+        let mut end_before = Some(Key::FIRST);
+        for _ in 0..outdated {
+            let range = get_range(&mut body, &mut end_before)?;
+            token.outdated.spans.push((range, get_varint(&mut body)?));
+        }
+        end_before = Some(Key::FIRST);
         while !body.is_empty() {
-            let flags = body.try_get_u8().ok()?;
-            let start = if flags & TOUCHES != 0 { end_before? } else { Key(get_key(&mut body)?) };
-            let end = if flags & ENDLESS != 0 { None } else { Some(Key(get_key(&mut body)?)) };
-            let range = KeyRange { start, end };
-            if start < end_before? || range.is_empty() {
-                return None;
-            }
+            let range = get_range(&mut body, &mut end_before)?;
             let incarnation = u32::try_from(get_varint(&mut body)?).ok()?;
             let revision = get_varint(&mut body)?;
             let time = Timestamp(get_varint(&mut body)?);
             let expired = ExpiryCursor { time, key: Key(!get_key(&mut body)?) };
-            spans.push((range, WatchPosition { incarnation, revision, expired }));
-            end_before = end;
+            token.positions.spans.push((range, WatchPosition { incarnation, revision, expired }));
         }
-        Some((query, Self { spans, unlisted }))
+        Some((query, token))
     }
+}
+
+/// Writes a range, and moves `end_before` to its end.
+fn put_range(bytes: &mut BytesMut, range: &KeyRange, end_before: &mut Option<Key>) {
+    let touches = *end_before == Some(range.start);
+    let endless = if range.end.is_none() { ENDLESS } else { 0 };
+    bytes.put_u8(if touches { TOUCHES } else { 0 } | endless);
+    if !touches {
+        put_key(bytes, range.start.0);
+    }
+    if let Some(end) = range.end {
+        put_key(bytes, end.0);
+    }
+    *end_before = range.end;
+}
+
+/// Reads a range that begins at `end_before` or later, and moves that to its end.
+fn get_range(body: &mut &[u8], end_before: &mut Option<Key>) -> Option<KeyRange> {
+    let (flags, first) = (body.try_get_u8().ok()?, (*end_before)?);
+    let start = if flags & TOUCHES != 0 { first } else { Key(get_key(body)?) };
+    let end = if flags & ENDLESS != 0 { None } else { Some(Key(get_key(body)?)) };
+    *end_before = end;
+    Some(KeyRange { start, end }).filter(|range| first <= start && !range.is_empty())
 }
 
 #[cfg(test)]
@@ -218,24 +209,28 @@ mod tests {
         #[test]
         fn a_token_equals_a_map_of_single_keys_and_comes_back_from_its_text(
             steps in prop::collection::vec((0..KEYS, 0..=KEYS, prop::option::of(0..3_u64)), 0..12),
+            outdated in prop::collection::vec((0..KEYS, 0..=KEYS, 0..3_u64), 0..3),
             unlisted: Option<u128>,
         ) {
             let mut token = ResumeToken { unlisted: unlisted.map(Key), ..ResumeToken::default() };
+            for (start, end, revision) in outdated {
+                token.outdated.set(range(start, end), Some(revision));
+            }
             let mut keys = std::collections::BTreeMap::new();
             for (start, end, revision) in steps {
-                token.set(range(start, end), revision.map(position));
+                token.positions.set(range(start, end), revision.map(position));
                 keys.extend((start..end).map(|key| (key, revision)));
             }
             let expected = |key| keys.get(&key).copied().flatten();
             for start in 0..KEYS {
-                let found = token.overlapping(&range(start, start + 1)).first();
-                prop_assert_eq!(found.map(|(_, at)| at.revision), expected(start));
+                let found = token.positions.get(Key(start));
+                prop_assert_eq!(found.map(|at| at.revision), expected(start));
                 for end in start + 1..=KEYS {
                     let is_covered = (start..end).all(|key| expected(key).is_some());
-                    prop_assert_eq!(token.covers(&range(start, end)), is_covered);
+                    prop_assert_eq!(token.positions.covers(&range(start, end)), is_covered);
                 }
             }
-            for pair in token.spans().windows(2) {
+            for pair in token.positions.spans().windows(2) {
                 prop_assert!(pair[0].0.end != Some(pair[1].0.start) || pair[0].1 != pair[1].1);
             }
             let text = token.encode(query(1));
@@ -243,8 +238,11 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_behind_a_valid_checksum_are_read_without_a_panic(mut bytes: Vec<u8>) {
-            bytes.insert(0, FORMAT);
+        fn any_bytes_behind_a_valid_checksum_are_read_without_a_panic(
+            format in FORMAT..=FORMAT_OUTDATED,
+            mut bytes: Vec<u8>,
+        ) {
+            bytes.insert(0, format);
             bytes.extend(text::fnv1a(&bytes).to_be_bytes());
             prop_assert!(ResumeToken::decode(&text::to_hex(&bytes), query(1)).is_err());
         }
@@ -253,7 +251,7 @@ mod tests {
     #[test]
     fn a_damaged_token_and_one_of_another_query_are_refused() {
         let mut token = ResumeToken::default();
-        token.set(range(1, 5), Some(position(7)));
+        token.positions.set(range(1, 5), Some(position(7)));
         let text = token.encode(query(1));
         let problem = |text: &str, account| {
             let error = ResumeToken::decode(text, query(account)).unwrap_err();

@@ -56,6 +56,7 @@ pub(super) async fn run(context: &Context, args: WatchArgs) -> anyhow::Result<()
         include_existing,
         resume_token,
         sparse_resume_tokens: false,
+        catch_up: false,
     };
     let mut watch = context.client().await?.watch(request);
     let mut stop = std::pin::pin!(stop_signal()?);

@@ -26,6 +26,8 @@ pub struct WatchSpec {
     pub resume_token: Option<ResumeToken>,
     /// Whether responses with events may leave out the resume token.
     pub sparse_resume_tokens: bool,
+    /// Whether keys whose changes are not kept any more are listed again.
+    pub catch_up: bool,
     /// What resume tokens must be encoded for.
     pub query: QueryHash,
 }
@@ -49,6 +51,7 @@ pub fn watch_from_wire(
         include_existing,
         resume_token,
         sparse_resume_tokens,
+        catch_up,
     } = request;
     let filter = filter.filter(|filter| *filter != v1::Filter::default());
     let list = v1::ListAnchorsRequest { space, region, filter, ..Default::default() };
@@ -75,6 +78,7 @@ pub fn watch_from_wire(
         include_existing,
         resume_token: ResumeToken::decode(&resume_token, query)?,
         sparse_resume_tokens,
+        catch_up,
         query,
     })
 }

@@ -135,15 +135,17 @@ pub(super) fn salvageable(core: &Core, ranges: Vec<KeyRange>) -> Vec<KeyRange> {
 }
 
 /// A page of a listing. For a token that is confined to a scope or to known ids it ends at one of its own
-/// anchors: where a scan stopped would reveal the id, and so the place, of another.
+/// anchors: where a scan stopped would reveal the id, and so the place, of another. `end` is the first
+/// key that it leaves out.
 pub(crate) async fn scoped_page(
     core: &Core,
     query: &mut PageQuery,
+    end: Option<Key>,
     is_confined: bool,
     deadline: &Deadline,
 ) -> Page {
     loop {
-        let mut page = core.page(query, deadline).await;
+        let mut page = core.page_before(query, end, deadline).await;
         if !is_confined || page.next.is_none() || page.failure.is_some() {
             return page;
         }
@@ -160,8 +162,13 @@ impl Core {
     /// shard that does not answer ends the page, unless it may be passed over; what was found before
     /// is kept.
     pub async fn page(&self, query: &PageQuery, deadline: &Deadline) -> Page {
+        self.page_before(query, None, deadline).await
+    }
+
+    async fn page_before(&self, query: &PageQuery, end: Option<Key>, deadline: &Deadline) -> Page {
         let mut page = Page::default();
-        let mut ranges = salvageable(self, query.ranges());
+        let mut ranges =
+            within(&salvageable(self, query.ranges()), KeyRange { end, ..KeyRange::FULL });
         let begun = ranges.first().map(|range| range.start);
         // Where few anchors pass, a page ends in time with what it has, if only with how far it came.
         let reserve = deadline.remaining() / 2;
@@ -287,7 +294,11 @@ async fn ask_wave(
 
 /// What is left of ranges from a key on.
 pub(super) fn from(ranges: &[KeyRange], start: Key) -> Vec<KeyRange> {
-    let rest = KeyRange { start, end: None };
-    let left = ranges.iter().map(|range| range.intersect(&rest));
+    within(ranges, KeyRange { start, end: None })
+}
+
+/// The parts of ranges that lie within some keys.
+pub(super) fn within(ranges: &[KeyRange], keys: KeyRange) -> Vec<KeyRange> {
+    let left = ranges.iter().map(|range| range.intersect(&keys));
     left.filter(|range| !range.is_empty()).collect()
 }

@@ -225,11 +225,7 @@ fn note(
                 decoded: OnceLock::new(),
             })));
         }
-        ChangesAnswer::Lost => {
-            let message = "a region failover may have undone changes that this watch has \
-                           delivered: start again with the existing anchors and no resume token";
-            return Some(Polled::Failed(Failure::new(Reason::ResumeTokenLost, message)));
-        }
+        ChangesAnswer::Lost => return Some(Polled::Failed(token_lost())),
         ChangesAnswer::Idle => {
             tally.idle += 1;
             tally.voters_quiet += vote;
@@ -244,6 +240,13 @@ fn note(
         }
     }
     None
+}
+
+/// The failure of a position from an earlier incarnation.
+pub(crate) fn token_lost() -> Failure {
+    let message = "a region failover may have undone changes that this watch has delivered: start \
+                   again with the existing anchors and no resume token";
+    Failure::new(Reason::ResumeTokenLost, message)
 }
 
 /// Where to wait: at the leader, or else at the nearest replica whose node answers.

@@ -226,11 +226,11 @@ async fn never_leaves_a_gap_without_an_error(cluster: &Cluster) {
     let spec =
         watch_from_wire(cluster_id, id.account().0, None, None, resuming(&again.token)).unwrap();
     let mut token = spec.resume_token.unwrap();
-    let (range, position) = token.spans()[0];
-    token.set(range, Some(WatchPosition { incarnation: 0, ..position }));
+    let (range, position) = token.positions.spans()[0];
+    token.positions.set(range, Some(WatchPosition { incarnation: 0, ..position }));
     let reason = failure(cluster, &key, resuming(&token.encode(spec.query))).await;
     assert_eq!(reason, Some(Reason::ResumeTokenLost));
-    token.set(anchorhold_model::KeyRange::FULL, Some(position));
+    token.positions.set(anchorhold_model::KeyRange::FULL, Some(position));
     let reason = failure(cluster, &key, resuming(&token.encode(spec.query))).await;
     assert_eq!(reason, Some(Reason::ResumeTokenInvalid), "it names other accounts' keys");
 }
@@ -359,7 +359,7 @@ async fn watches_that_share_a_poll_miss_nothing_and_advance_without_events() {
             .unwrap()
             .resume_token
             .unwrap();
-            if token.spans().iter().all(|(_, position)| position.revision == revision) {
+            if token.positions.spans().iter().all(|(_, position)| position.revision == revision) {
                 break;
             }
         }

@@ -93,7 +93,7 @@ async fn page_by_id(
     is_confined: bool,
     hash: QueryHash,
 ) -> Result<(Vec<Arc<Anchor>>, Option<String>, Contributions), Failure> {
-    let page = scoped_page(&call.core, query, is_confined, &call.deadline).await;
+    let page = scoped_page(&call.core, query, None, is_confined, &call.deadline).await;
     let next = match page.failure {
         None => page.next,
         // What was found is a page of its own; the next one meets the failure again, or not.

@@ -9,6 +9,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::AccountNumber;
 use anchorhold_proto::convert::{WatchSpec, watch_from_wire};
 use anchorhold_proto::v1::watch_service_server::WatchService;
@@ -22,6 +23,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::confinement;
+use crate::api::admin::require_finalized;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door};
 use crate::coordinator::watch::Watcher;
@@ -85,6 +87,9 @@ impl Watches {
         let silence = silence_of(request.metadata());
         let work = |call: Call, request: v1::WatchRequest| async move {
             let account = call.account()?;
+            if request.catch_up {
+                require_finalized(&call.core, FORMAT_10, "A watch that catches up")?;
+            }
             let cluster_id = call.core.host.identity().cluster_id;
             let (scope, viewer) = (call.caller.scope(), call.caller.viewer().cloned());
             let mut spec = watch_from_wire(cluster_id, account.0, scope, viewer, request)?;

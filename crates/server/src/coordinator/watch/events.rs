@@ -6,20 +6,26 @@ use std::sync::Arc;
 
 use anchorhold_model::{Anchor, Key, KeyRange, Timestamp};
 use anchorhold_proto::convert::{anchor_to_wire, time_to_wire};
+use anchorhold_proto::text::uuid_text;
 use anchorhold_proto::v1::WatchEventType as Type;
-use anchorhold_proto::{ExpiryCursor, ResumeToken, v1};
+use anchorhold_proto::{ExpiryCursor, RangeMap, ResumeToken, v1};
 use prost::Message as _;
 
+use super::catch_up;
 use crate::coordinator::{Page, PageQuery};
 use crate::shard::follow::{Change, Interest};
 
 /// Bytes of events after which a page is cut; the rest is read again.
 const PAGE_BYTES_MAX: usize = 2 << 20;
+/// Bytes of an unchanged anchor's id in a response.
+const ID_BYTES: usize = 38;
 
 /// What happened to an anchor, as one watch sees it.
 pub(super) struct Event {
     pub(super) kind: Type,
     pub(super) anchor: Arc<Anchor>,
+    /// What an anchor that has left became, if the credential may see that.
+    after: Option<Arc<Anchor>>,
     time: Timestamp,
 }
 
@@ -33,7 +39,7 @@ pub(super) struct Events {
 /// A page of existing anchors that is not sent yet. It is newer than the watch's positions, and of no
 /// single moment. So it waits until they have passed it, and takes their changes in: then it is exact.
 pub(super) struct HeldPage {
-    keys: KeyRange,
+    pub(super) keys: KeyRange,
     anchors: BTreeMap<Key, Arc<Anchor>>,
     /// The revisions that the page may show.
     seen: Vec<(KeyRange, u64)>,
@@ -43,6 +49,11 @@ fn is_watched(scope: &PageQuery, anchor: &Anchor) -> bool {
     scope.space.is_none_or(|space| space == anchor.pose.space())
         && scope.region.is_none_or(|region| region.holds(anchor))
         && scope.filter.passes(anchor)
+}
+
+/// Whether the credential may read an anchor, whatever it watches.
+fn may_read(scope: &PageQuery, anchor: &Anchor) -> bool {
+    scope.filter.sees(anchor) && scope.filter.scope.is_none_or(|it| it.contains(&anchor.pose))
 }
 
 /// Holds for every change that [`of_change`] gives an event for.
@@ -71,7 +82,8 @@ pub(super) fn of_change(
         (Some(before), None) => (Type::Deleted, before),
     };
     let time = anchor.expire_time.filter(|_| kind == Type::Expired).unwrap_or(change.time);
-    Some(Event { kind, anchor: Arc::clone(anchor), time })
+    let after = after.filter(|after| kind == Type::Left && may_read(scope, after)).cloned();
+    Some(Event { kind, anchor: Arc::clone(anchor), after, time })
 }
 
 impl Events {
@@ -80,6 +92,7 @@ impl Events {
             r#type: event.kind.into(),
             anchor: Some(anchor_to_wire(&event.anchor)),
             event_time: Some(time_to_wire(event.time)),
+            anchor_after: event.after.as_deref().map(anchor_to_wire),
         };
         self.bytes += event.encoded_len();
         self.list.push(event);
@@ -95,9 +108,9 @@ impl Events {
 }
 
 impl HeldPage {
-    /// A page that begins at a key.
-    pub(super) fn new(start: Key, page: Page) -> Self {
-        let keys = KeyRange { start, end: page.next.and_then(Key::next) };
+    /// The first page of some keys.
+    pub(super) fn new(asked: KeyRange, page: Page) -> Self {
+        let keys = asked.intersect(&KeyRange { end: page.next.and_then(Key::next), ..asked });
         let seen = page.contributions.iter().map(|served| {
             // A row is stored a moment before its revision is published.
             let rows = page.anchors.iter().filter(|anchor| {
@@ -125,19 +138,34 @@ impl HeldPage {
     /// Whether the positions have passed everything that the page shows.
     pub(super) fn is_exact(&self, token: &ResumeToken) -> bool {
         self.seen.iter().all(|(range, revision)| {
-            token.overlapping(range).iter().all(|(_, position)| *revision <= position.revision)
+            token
+                .positions
+                .overlapping(range)
+                .iter()
+                .all(|(_, position)| *revision <= position.revision)
         })
     }
 
-    /// Adds its anchors to a response. Returns the first key that is still to be listed.
-    pub(super) fn release(self, events: &mut Events) -> Option<Key> {
+    /// Adds its anchors to a response, but for those that the client has. Returns the keys that are listed
+    /// by that, and the ids of those anchors.
+    pub(super) fn release(
+        self,
+        outdated: &RangeMap<u64>,
+        events: &mut Events,
+    ) -> (KeyRange, Vec<String>) {
+        let mut unchanged = Vec::new();
         for (key, anchor) in self.anchors {
-            if PAGE_BYTES_MAX <= events.bytes {
-                return Some(key);
+            if PAGE_BYTES_MAX <= events.bytes + ID_BYTES * unchanged.len() {
+                return (KeyRange { end: Some(key), ..self.keys }, unchanged);
             }
-            events.push(&Event { kind: Type::Existing, time: anchor.update_time, anchor });
+            if catch_up::is_unchanged(outdated, &anchor) {
+                unchanged.push(uuid_text(key.0));
+            } else {
+                let time = anchor.update_time;
+                events.push(&Event { kind: Type::Existing, anchor, after: None, time });
+            }
         }
-        self.keys.end
+        (self.keys, unchanged)
     }
 }
 

@@ -49,7 +49,6 @@ fn a_change_is_named_by_what_it_means_for_a_mirror() {
         (Some(&old), Some(&new), Some((Type::Updated, 2))),
         (Some(&old), None, Some((Type::Deleted, 1))),
         (Some(&outside), Some(&new), Some((Type::Entered, 2))),
-        // What it became is none of this watch's business.
         (Some(&old), Some(&outside), Some((Type::Left, 1))),
         (None, Some(&outside), None),
         (Some(&outside), None, None),
@@ -81,10 +80,12 @@ fn a_page_waits_for_the_changes_that_it_may_show_and_takes_them_in() {
         leader: true,
         level: Level::Linearizable,
     });
-    let mut page = HeldPage::new(Key::FIRST, page);
+    let mut page = HeldPage::new(KeyRange::FULL, page);
     let is_exact_at = |revision| {
         let (mut token, expired) = (ResumeToken::default(), ExpiryCursor::through(Timestamp(0)));
-        token.set(KeyRange::FULL, Some(WatchPosition { incarnation: 1, revision, expired }));
+        token
+            .positions
+            .set(KeyRange::FULL, Some(WatchPosition { incarnation: 1, revision, expired }));
         page.is_exact(&token)
     };
     assert_eq!([19, 20, 21].map(is_exact_at), [false, false, true]);
@@ -94,7 +95,7 @@ fn a_page_waits_for_the_changes_that_it_may_show_and_takes_them_in() {
     page.apply(event(None, Some(&anchor(2, 20, "in", None))).unwrap());
     page.apply(event(Some(&earlier), Some(&updated)).unwrap());
     let mut events = Events::default();
-    assert_eq!(page.release(&mut events), None);
+    assert_eq!(page.release(&RangeMap::default(), &mut events), (KeyRange::FULL, Vec::new()));
     let sent = events.into_wire().into_iter().map(|it| (it.anchor.unwrap().revision, it.r#type));
     let existing = i32::from(Type::Existing);
     assert_eq!(BTreeMap::from_iter(sent), BTreeMap::from([(20, existing), (21, existing)]));
