@@ -182,6 +182,7 @@ impl Writer {
                 anchor: Some(anchor.clone()),
                 update_mask: Some(prost_types::FieldMask { paths: vec!["properties".to_owned()] }),
                 request_id: request_id.clone(),
+                allow_missing: None,
             };
             client.update_anchor(request)
         })

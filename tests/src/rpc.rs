@@ -150,6 +150,7 @@ impl Rpc {
             anchor: Some(anchor),
             update_mask: Some(prost_types::FieldMask { paths }),
             request_id: request_id.to_owned(),
+            allow_missing: None,
         };
         Ok(self.anchors().update_anchor(self.request(message)).await?.into_inner())
     }

@@ -441,8 +441,12 @@ impl Clients {
                 let anchor = v1::Anchor { id: id.clone(), properties, ..v1::Anchor::default() };
                 let mask = prost_types::FieldMask { paths: vec!["properties".to_owned()] };
                 let anchor = Some(anchor);
-                let request =
-                    v1::UpdateAnchorRequest { anchor, update_mask: Some(mask), request_id };
+                let request = v1::UpdateAnchorRequest {
+                    anchor,
+                    update_mask: Some(mask),
+                    request_id,
+                    allow_missing: None,
+                };
                 let answer = client.update_anchor(request).await;
                 answer.map(|answer| (number, seen(answer.into_inner().anchor.as_ref())))
             }

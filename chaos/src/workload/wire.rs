@@ -107,6 +107,7 @@ impl Write {
             anchor: Some(anchor),
             update_mask: Some(prost_types::FieldMask { paths: vec!["properties".to_owned()] }),
             request_id: uuid_text(request),
+            allow_missing: None,
         };
         let actions = vec![Action::Update { request, id, value, expected }];
         Self { actions, request: Request::Update(wire) }

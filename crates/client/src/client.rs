@@ -82,7 +82,7 @@ served! {
     UpdateAnchorResponse DeleteAnchorResponse ListAnchorsResponse LocateResponse LocalizeResponse
     CountAnchorsResponse
     SetFeatureMapResponse GetFeatureMapResponse DeleteFeatureMapResponse BatchDeleteAnchorsResponse
-    HostAnchorResponse
+    HostAnchorResponse BatchUpdateAnchorsResponse
 }
 
 impl Client {
@@ -326,7 +326,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// Changes parts of an anchor.
+    /// Changes parts of an anchor, or upserts one: see [`v1::UpdateAnchorRequest::upsert`].
     ///
     /// # Errors
     /// As [`Client`] says; ETAG_MISMATCH if the anchor has changed since its etag was read.
@@ -338,9 +338,28 @@ impl Client {
         let is_given = self.name(&mut request.request_id);
         let key = request.anchor.as_ref().and_then(|anchor| key_of_id(&anchor.id));
         let target = key.map_or(Target::Any, Target::Leader);
-        let subject = Subject::Anchor(request.anchor.as_ref().map_or("", |anchor| &anchor.id));
+        let subject = Subject::Updated(std::slice::from_ref(&request));
         let naming = Naming { request_id: &request.request_id, is_given, subject };
         self.write(method::UPDATE_ANCHOR, target, &request, naming).await
+    }
+
+    /// Updates or upserts up to 1,000 anchors; each succeeds or fails by itself. To send items that
+    /// failed with COMMIT_UNKNOWN again with one effect, the request needs a `request_id` of the
+    /// caller's own.
+    ///
+    /// # Errors
+    /// As [`Client`] says, if the request fails as a whole.
+    pub async fn batch_update_anchors(
+        &self,
+        request: impl Into<v1::BatchUpdateAnchorsRequest>,
+    ) -> Result<v1::BatchUpdateAnchorsResponse, ClientError> {
+        let mut request = request.into();
+        let is_given = self.name(&mut request.request_id);
+        let first = request.requests.first().and_then(|first| first.anchor.as_ref());
+        let target = first.and_then(|it| key_of_id(&it.id)).map_or(Target::Any, Target::Leader);
+        let subject = Subject::Updated(&request.requests);
+        let naming = Naming { request_id: &request.request_id, is_given, subject };
+        self.write(method::BATCH_UPDATE_ANCHORS, target, &request, naming).await
     }
 
     /// Removes an anchor.

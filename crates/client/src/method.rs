@@ -86,6 +86,7 @@ methods! {
     GET_ANCHOR = Read "/anchorhold.v1.AnchorService/GetAnchor" or GetAnchor;
     BATCH_GET_ANCHORS = Read "/anchorhold.v1.AnchorService/BatchGetAnchors";
     UPDATE_ANCHOR = Write "/anchorhold.v1.AnchorService/UpdateAnchor" or UpdateAnchor;
+    BATCH_UPDATE_ANCHORS = Write "/anchorhold.v1.AnchorService/BatchUpdateAnchors";
     DELETE_ANCHOR = Write "/anchorhold.v1.AnchorService/DeleteAnchor" or DeleteAnchor;
     BATCH_DELETE_ANCHORS = Write "/anchorhold.v1.AnchorService/BatchDeleteAnchors";
     SET_FEATURE_MAP = Write "/anchorhold.v1.AnchorService/SetFeatureMap";

@@ -33,6 +33,8 @@ pub(crate) enum Subject<'a> {
     Restored(&'a [v1::Anchor]),
     /// The anchor with this id or alias.
     Anchor(&'a str),
+    /// The anchors of updates and upserts.
+    Updated(&'a [v1::UpdateAnchorRequest]),
     /// The anchors of a batch of deletes.
     Deleted(&'a [v1::BatchDeleteAnchorsItem]),
 }
@@ -65,6 +67,13 @@ impl Subject<'_> {
                 anchors.iter().for_each(|anchor| text::uuid_number(&anchor.id).hash(&mut hasher));
             }
             Self::Anchor(id) => text::uuid_number(id).ok_or(id).hash(&mut hasher),
+            Self::Updated(requests) => {
+                for anchor in requests.iter().filter_map(|request| request.anchor.as_ref()) {
+                    Self::Anchor(if anchor.id.is_empty() { &anchor.alias } else { &anchor.id })
+                        .digest()
+                        .hash(&mut hasher);
+                }
+            }
             Self::Deleted(items) => {
                 items.iter().for_each(|item| Self::Anchor(&item.id).digest().hash(&mut hasher));
             }

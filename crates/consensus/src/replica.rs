@@ -246,7 +246,11 @@ fn adds_data(command: &Command) -> bool {
 fn write_adds_data(write: &Write) -> bool {
     match write {
         Write::Guarded { write, .. } => write_adds_data(write),
-        Write::Alias(step) => matches!(step, anchorhold_model::AliasStep::Claim { .. }),
+        Write::Alias(step) => matches!(
+            step,
+            anchorhold_model::AliasStep::Claim { .. }
+                | anchorhold_model::AliasStep::PinUpsert { .. }
+        ),
         Write::Create(_)
         | Write::CreateMapped { .. }
         | Write::SetHostedMap { .. }

@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AccountNumber, AnchorId, OperationId, Timestamp, Version};
+use crate::{AccountNumber, Anchor, AnchorId, OperationId, Timestamp, Version, Write, digest};
 
 /// Bytes of an alias, at most.
 pub const ALIAS_BYTES_MAX: usize = 128;
@@ -55,7 +55,7 @@ pub struct AliasClaim {
     pub version: Version,
 }
 
-/// A command about an alias. All but `Check` go to the shard of the slot.
+/// A command about an alias. All but `Check` and `Abandon` go to the shard of the slot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AliasStep {
     /// Claim a slot for the command's operation, or extend that operation's claim.
@@ -89,6 +89,23 @@ pub enum AliasStep {
         /// See [`Alias::slot`].
         slot: AnchorId,
     },
+    /// Keep the target of one attempt of an upsert as a dedup entry, unless the attempt has one. Every
+    /// try of the attempt then sends the same write to the same anchor.
+    PinUpsert {
+        /// See [`Alias::slot`].
+        slot: AnchorId,
+        /// See [`upsert_digest`].
+        digest: u64,
+        /// The anchor to update; `None` to create one.
+        anchor: Option<AnchorId>,
+    },
+    /// Reject the command's operation at an anchor for good, unless it has taken effect: then answer
+    /// as to a retry. Only after [`Rejection::Abandoned`](crate::Rejection::Abandoned) may an upsert
+    /// begin its next attempt.
+    Abandon {
+        /// The anchor that the attempt updates or creates.
+        anchor: AnchorId,
+    },
 }
 
 /// What an [`AliasStep`] did.
@@ -108,6 +125,7 @@ pub enum AliasOutcome {
     /// The claim with that version is not stored any more.
     Released,
     /// The anchor that the claim named at the operation's first try; `None` if there is no claim.
+    /// For `PinUpsert`, the target of the attempt's first try.
     Pinned(Option<AnchorId>),
 }
 
@@ -128,10 +146,20 @@ impl AliasStep {
     /// The id whose shard takes the step.
     pub fn routed_by(&self) -> AnchorId {
         match self {
-            Self::Claim { slot, .. } | Self::Release { slot, .. } | Self::Pin { slot } => *slot,
+            Self::Claim { slot, .. }
+            | Self::Release { slot, .. }
+            | Self::Pin { slot }
+            | Self::PinUpsert { slot, .. } => *slot,
             Self::Check { claim, .. } => claim.anchor,
+            Self::Abandon { anchor } => *anchor,
         }
     }
+}
+
+/// Digest of both branches of an upsert, to tell a retry from another write under its request id.
+/// Both have the slot in the place of an anchor's id.
+pub fn upsert_digest(created: &Anchor, update: &Write) -> u64 {
+    digest::content_digest(&(created, update))
 }
 
 impl FromStr for Alias {

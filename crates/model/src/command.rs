@@ -196,14 +196,10 @@ impl Write {
             Self::CreateMapped { anchor, map } => {
                 FIXED + variable_bytes(anchor) + map.content().len()
             }
-            Self::Update { patch, .. } => {
-                let properties = patch.properties.iter().flatten();
-                FIXED
-                    + properties.map(|(key, value)| key.len() + value.len()).sum::<usize>()
-                    + patch.tags.iter().flatten().map(|tag| tag.len() + 1).sum::<usize>()
+            Self::Update { patch, .. } => FIXED + patch_bytes(patch),
+            Self::Edit { patch, edits, .. } => {
+                FIXED + patch_bytes(patch) + edits.iter().map(edit_bytes).sum::<usize>()
             }
-            // Its properties take no more, and the names of those that it removes rarely do.
-            Self::Edit { .. } => FIXED + crate::edit::PROPERTIES_BYTES_MAX,
             Self::SetHostedMap { map, .. } => FIXED + map.content().len(),
             Self::SetFeatureMap { map, .. } => {
                 FIXED + map.as_ref().map_or(0, |map| map.content().len())
@@ -222,6 +218,23 @@ impl Write {
                 FIXED + 17 * anchors.len() + 40 * operations.len()
             }
         }
+    }
+}
+
+fn patch_bytes(patch: &AnchorPatch) -> usize {
+    let properties = patch.properties.iter().flatten();
+    properties.map(|(key, value)| key.len() + value.len()).sum::<usize>()
+        + patch.tags.iter().flatten().map(|tag| tag.len() + 1).sum::<usize>()
+}
+
+fn edit_bytes(edit: &FieldEdit) -> usize {
+    match edit {
+        FieldEdit::Property { key, value } => key.len() + value.as_ref().map_or(0, String::len) + 4,
+        FieldEdit::Audience(audience) => audience.iter().map(|name| name.len() + 1).sum(),
+        FieldEdit::Links(links) => links.len() * crate::link::LINK_BYTES,
+        FieldEdit::HorizontalAccuracy(_)
+        | FieldEdit::VerticalAccuracy(_)
+        | FieldEdit::Pose { .. } => 0,
     }
 }
 
@@ -419,4 +432,6 @@ pub enum Rejection {
         /// The target.
         target: AnchorId,
     },
+    /// An upsert has given up this attempt, which never takes effect.
+    Abandoned,
 }

@@ -6,6 +6,8 @@
 //!
 //! Not here: who may send anything at all (`server::api::middleware::auth_layer`).
 
+use std::any::TypeId;
+
 use bytes::Buf;
 use prost::{Message, decode_length_delimiter};
 use tonic::Status;
@@ -13,12 +15,14 @@ use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
 use crate::limits::{BATCH_ITEMS_MAX, PROPERTIES_MAX, TAGS_MAX};
-use crate::{Failure, Reason};
+use crate::{Failure, Reason, v1};
 
 /// Fields of a request, at most. A batch has one for each item.
 const FIELDS_MAX: usize = 2_048;
-/// Fields of everything directly inside a request, at most. No request has lists deeper than that.
+/// Fields of everything directly inside a request, at most. Only a batch of updates has deeper lists.
 const INNER_FIELDS_MAX: usize = 131_072;
+/// Fields of all anchors and masks of a batch of updates, at most.
+const UPDATE_FIELDS_MAX: usize = 2 * INNER_FIELDS_MAX;
 
 const _: () = {
     assert!(BATCH_ITEMS_MAX + 8 < FIELDS_MAX);
@@ -57,13 +61,16 @@ where
 /// Makes messages of what has few enough fields.
 pub(crate) struct CountingDecoder<U>(ProstDecoder<U>);
 
-impl<U: Message + Default> Decoder for CountingDecoder<U> {
+impl<U: Message + Default + 'static> Decoder for CountingDecoder<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // tonic hands a message over in one piece.
         check(buffer.chunk())?;
+        if TypeId::of::<U>() == TypeId::of::<v1::BatchUpdateAnchorsRequest>() {
+            check_updates(buffer.chunk())?;
+        }
         self.0.decode(buffer)
     }
 
@@ -82,7 +89,17 @@ fn check(message: &[u8]) -> Result<(), Failure> {
     if message.len() <= 2 * FIELDS_MAX || has_few() {
         return Ok(());
     }
-    Err(Failure::new(Reason::BatchTooLarge, "the request holds more items than any may"))
+    Err(too_many())
+}
+
+/// The same one level deeper, where a batch of updates has its anchors and masks.
+fn check_updates(message: &[u8]) -> Result<(), Failure> {
+    let mut fields = Fields(message).flat_map(Fields).flat_map(Fields);
+    fields.nth(UPDATE_FIELDS_MAX).map_or(Ok(()), |_| Err(too_many()))
+}
+
+fn too_many() -> Failure {
+    Failure::new(Reason::BatchTooLarge, "the request holds more items than any may")
 }
 
 /// What the fields of a message hold, up to the first that cannot be read: decoding fails there.
@@ -117,7 +134,7 @@ impl<'a> Iterator for Fields<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{limits, v1};
+    use crate::limits;
 
     #[track_caller]
     fn refuses(message: &[u8]) {
@@ -148,6 +165,17 @@ mod tests {
         assert_eq!(check(&batch.encode_to_vec()), Ok(()));
         let ids = v1::BatchGetAnchorsRequest::from(vec!["\u{b}".repeat(36); BATCH_ITEMS_MAX]);
         assert_eq!(check(&ids.encode_to_vec()), Ok(()));
+    }
+
+    #[test]
+    fn the_lists_within_a_batch_of_updates_are_counted() {
+        let batch = |tags: usize, items: usize| {
+            let anchor = v1::Anchor { tags: vec![String::new(); tags], ..v1::Anchor::default() };
+            let requests = vec![v1::UpdateAnchorRequest::from(anchor); items];
+            check_updates(&v1::BatchUpdateAnchorsRequest::from(requests).encode_to_vec())
+        };
+        assert_eq!(batch(2 * (PROPERTIES_MAX + TAGS_MAX), BATCH_ITEMS_MAX), Ok(()));
+        assert_eq!(batch(UPDATE_FIELDS_MAX + 1, 1).unwrap_err().reason, Reason::BatchTooLarge);
     }
 
     #[test]

@@ -21,6 +21,19 @@ impl From<Vec<v1::Anchor>> for v1::BatchCreateAnchorsRequest {
     }
 }
 
+impl v1::UpdateAnchorRequest {
+    /// Updates what is set in the anchor that has this one's alias, or creates it if none has.
+    pub fn upsert(anchor: v1::Anchor) -> Self {
+        Self { allow_missing: Some(true), ..anchor.into() }
+    }
+}
+
+impl From<Vec<v1::UpdateAnchorRequest>> for v1::BatchUpdateAnchorsRequest {
+    fn from(requests: Vec<v1::UpdateAnchorRequest>) -> Self {
+        Self { requests, ..Self::default() }
+    }
+}
+
 /// By id.
 impl From<&str> for v1::GetAnchorRequest {
     fn from(id: &str) -> Self {

@@ -157,6 +157,7 @@ fn write_rows(some_id: &str) -> Vec<Row> {
         }),
         update_mask: None,
         request_id: request_id.to_owned(),
+        allow_missing: None,
     };
     let good = request_id();
     rows.push(row("update: no id", UPDATE, &update("", "", &good), FieldInvalid, "id"));

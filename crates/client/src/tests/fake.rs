@@ -345,6 +345,13 @@ impl AnchorService for Node {
         Err(Status::unimplemented("no test needs it"))
     }
 
+    async fn batch_update_anchors(
+        &self,
+        _: Request<v1::BatchUpdateAnchorsRequest>,
+    ) -> Result<Response<v1::BatchUpdateAnchorsResponse>, Status> {
+        Err(Status::unimplemented("no test needs it"))
+    }
+
     async fn batch_delete_anchors(
         &self,
         _: Request<v1::BatchDeleteAnchorsRequest>,

@@ -5,7 +5,7 @@
 //! operation has a dedup entry, which is kept until then at least.
 
 use super::overlay::Overlay;
-use super::write::write_digest;
+use super::write::{creation_record, write_digest};
 use super::{OPERATION_KEEP_MS, OperationRecord, Records};
 use crate::{
     AliasClaim, AliasOutcome, AliasStep, Anchor, AnchorId, Command, OperationId, Outcome,
@@ -48,6 +48,16 @@ impl<R: Records> Overlay<'_, R> {
                 AliasOutcome::Released
             }
             AliasStep::Pin { slot } => return self.pin(command, slot),
+            AliasStep::PinUpsert { slot, digest, anchor } => {
+                return Ok(match self.operation(slot, command.operation)? {
+                    Some(record) => self.repeat(None, &record, digest),
+                    None => {
+                        let outcome = Outcome::Alias(AliasOutcome::Pinned(anchor));
+                        self.keep(slot, command.operation, digest, outcome)
+                    }
+                });
+            }
+            AliasStep::Abandon { anchor } => return self.abandon(anchor, command.operation),
         };
         Ok(Outcome::Alias(outcome))
     }
@@ -104,14 +114,34 @@ impl<R: Records> Overlay<'_, R> {
         if anchor.is_none() {
             return Ok(outcome);
         }
+        Ok(self.keep(slot, command.operation, write_digest(&command.write), outcome))
+    }
+
+    fn abandon(&mut self, id: AnchorId, operation: OperationId) -> Result<Outcome, R::Error> {
+        let (abandoned, stored) = (Outcome::Rejected(Rejection::Abandoned), self.anchor(id)?);
+        let created = stored.as_deref().filter(|anchor| anchor.created_by == Some(operation));
+        Ok(match self.operation(id, operation)?.or_else(|| created.map(creation_record)) {
+            None => self.keep(id, operation, 0, abandoned),
+            Some(OperationRecord { outcome: Outcome::Rejected(_), .. }) => abandoned,
+            Some(record) => self.repeat(stored, &record, record.write_digest),
+        })
+    }
+
+    /// Keeps an outcome as a dedup entry and returns it, if there is room.
+    fn keep(
+        &mut self,
+        id: AnchorId,
+        operation: OperationId,
+        write_digest: u64,
+        outcome: Outcome,
+    ) -> Outcome {
         let (time, operations) = (self.shard().shard_time, self.shard().operations);
         if !self.has_room_for_operation() {
-            return Ok(Outcome::Rejected(Rejection::OperationsFull { operations }));
+            return Outcome::Rejected(Rejection::OperationsFull { operations });
         }
-        let write_digest = write_digest(&command.write);
         let record = OperationRecord { time, write_digest, outcome: outcome.clone() };
-        self.put_operation(slot, command.operation, record);
-        Ok(outcome)
+        self.put_operation(id, operation, record);
+        outcome
     }
 
     /// When the operation ran, if a retry of it would be answered without running.

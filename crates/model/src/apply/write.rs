@@ -144,13 +144,15 @@ impl<R: Records> Overlay<'_, R> {
     }
 
     /// Answers an operation that has taken effect before, with the anchor as it is now.
-    fn repeat(
+    pub(super) fn repeat(
         &self,
         stored: Option<Arc<Anchor>>,
         record: &OperationRecord,
         write_digest: u64,
     ) -> Outcome {
-        if record.write_digest != write_digest {
+        // An abandoned attempt has no digest of its own.
+        let is_abandoned = record.outcome == Outcome::Rejected(Rejection::Abandoned);
+        if record.write_digest != write_digest && !is_abandoned {
             return Outcome::Rejected(Rejection::RequestIdReused);
         }
         match &record.outcome {
@@ -329,7 +331,7 @@ fn needs_dedup_entry(write: &Write) -> bool {
 }
 
 /// What the create of an anchor did, read from the anchor as it was created.
-fn creation_record(anchor: &Anchor) -> OperationRecord {
+pub(super) fn creation_record(anchor: &Anchor) -> OperationRecord {
     let (version, time) = (anchor.version, anchor.create_time);
     let outcome = Outcome::Written { version, time, anchor: None };
     OperationRecord { time, write_digest: create_digest(anchor), outcome }

@@ -249,6 +249,7 @@ fn update(paths: &[&str], anchor: v1::Anchor) -> v1::UpdateAnchorRequest {
         anchor: Some(v1::Anchor { id: sample_id(), ..anchor }),
         update_mask: (!paths.is_empty()).then_some(FieldMask { paths }),
         request_id: String::new(),
+        allow_missing: None,
     }
 }
 

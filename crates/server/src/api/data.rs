@@ -2,6 +2,7 @@
 
 mod anchor;
 mod batch_delete;
+mod batch_update;
 mod block;
 mod build_map;
 mod confinement;
@@ -19,6 +20,7 @@ mod reply;
 mod resolve_record;
 mod routing;
 mod token;
+mod upsert;
 mod visibility;
 mod watch;
 

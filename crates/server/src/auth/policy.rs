@@ -140,6 +140,7 @@ rules! {
         GetAnchor => anchors(Reader, 1).when_fenced(Salvages),
         BatchGetAnchors => anchors(Reader, LARGE).when_fenced(Salvages),
         UpdateAnchor => anchors(Contributor, 1),
+        BatchUpdateAnchors => anchors(Contributor, LARGE),
         DeleteAnchor => anchors(Owner, 1),
         BatchDeleteAnchors => anchors(Owner, LARGE),
         SetFeatureMap => anchors(Contributor, LARGE),

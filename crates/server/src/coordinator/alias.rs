@@ -31,6 +31,7 @@ use anchorhold_proto::convert::ReadSpec;
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::{Failure, Reason};
 
+use super::failure::refused;
 use super::reads::GetClaims;
 use super::router::Router;
 use super::{Contributions, RoutedWrite};
@@ -247,11 +248,19 @@ impl<'a> Aliases<'a> {
     /// The anchors that the claims in some slots name, for writes: a retry of an operation gets the
     /// answer of its first try. An anchor may be gone, or have another alias.
     pub(crate) async fn pin(
-        mut self,
+        self,
         slots: &[(OperationId, AnchorId)],
     ) -> (Vec<Result<Option<AnchorId>, Failure>>, Contributions) {
         let steps = slots.iter().map(|&(operation, slot)| (operation, AliasStep::Pin { slot }));
-        let pinned = self.take_steps(steps.collect()).await.into_iter().map(|outcome| {
+        self.take_pins(steps.collect()).await
+    }
+
+    /// Takes the steps `Pin` or `PinUpsert`.
+    pub(crate) async fn take_pins(
+        mut self,
+        steps: Vec<(OperationId, AliasStep)>,
+    ) -> (Vec<Result<Option<AnchorId>, Failure>>, Contributions) {
+        let pinned = self.take_steps(steps).await.into_iter().map(|outcome| {
             let AliasOutcome::Pinned(anchor) = outcome? else { return Err(unexpected()) };
             Ok(anchor)
         });
@@ -298,6 +307,7 @@ fn alias_outcome(result: Result<Outcome, Failure>) -> Result<AliasOutcome, Failu
         Outcome::Rejected(Rejection::OperationsFull { .. }) => {
             (Reason::OperationsFull, "the alias's shard remembers as many requests as it may")
         }
+        Outcome::Rejected(reused @ Rejection::RequestIdReused) => return Err(refused(&reused)),
         Outcome::Rejected(_) => {
             (Reason::ShardUnavailable, "a shard is being replaced; nothing was written")
         }

@@ -160,7 +160,7 @@ pub(crate) fn refused(rejection: &Rejection) -> Failure {
                 .with(METADATA_CURRENT_ETAG, etag::of_version(*current))
         }
         // Use a new request id.
-        Rejection::RequestIdReused => Failure::new(
+        Rejection::RequestIdReused | Rejection::Abandoned => Failure::new(
             Reason::RequestIdReused,
             "the request id was used for another write; make a new one for each write",
         ),

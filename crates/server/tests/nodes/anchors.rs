@@ -104,6 +104,7 @@ fn update(anchor: v1::Anchor, part: &str, id: u128) -> v1::UpdateAnchorRequest {
         anchor: Some(anchor),
         update_mask: Some(prost_types::FieldMask { paths: vec![part.to_owned()] }),
         request_id: request_id(id),
+        allow_missing: None,
     }
 }
 

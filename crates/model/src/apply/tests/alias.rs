@@ -1,5 +1,7 @@
 //! The alias protocol on two shards whose clocks have nothing to do with each other.
 
+mod upsert;
+
 use super::*;
 use crate::alias::CLAIM_MS;
 use crate::{Alias, AliasOutcome, AliasStep, ShardId};

@@ -81,6 +81,8 @@ fn alias_steps() -> Vec<AliasStep> {
         AliasStep::Check { slot, claim: claim() },
         AliasStep::Release { slot, version: VERSION },
         AliasStep::Pin { slot },
+        AliasStep::PinUpsert { slot, digest: 7, anchor: Some(anchor) },
+        AliasStep::Abandon { anchor },
     ]
 }
 
@@ -197,6 +199,7 @@ fn rejections() -> Vec<Rejection> {
         Rejection::NotCreator,
         Rejection::AudienceOfOther,
         Rejection::InvalidLink { target: link().target },
+        Rejection::Abandoned,
     ]
 }
 

@@ -7,9 +7,9 @@ use anchorhold_model::{
     Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
-    AnchorDraft, EITHER_KEY_PREFIX, ReadSpec, alias_from_wire, anchor_id_from_wire,
-    anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,
-    map_key, read_from_wire, request_id_from_wire, time_from_wire,
+    AnchorDraft, AnchorRef, AnchorUpdate, EITHER_KEY_PREFIX, ReadSpec, alias_from_wire,
+    anchor_id_from_wire, anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch,
+    drafts_from_wire, map_key, read_from_wire, request_id_from_wire, time_from_wire,
 };
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::text::snake_case;
@@ -17,9 +17,10 @@ use anchorhold_proto::v1::anchor_service_server::AnchorService;
 use anchorhold_proto::{Failure, FieldError, Reason, etag, v1};
 
 use super::batch_delete::batch_delete;
+use super::batch_update::batch_update;
 use super::names::{self, Purpose};
 use super::reply::{serving, session_token, session_token_of_read};
-use super::{confinement, feature_map, listing, quota, visibility};
+use super::{confinement, feature_map, listing, quota, upsert, visibility};
 use crate::api::middleware::audit_delete::Deletes;
 use crate::api::middleware::service::service;
 use crate::api::middleware::{Call, Door, response_limit};
@@ -52,6 +53,8 @@ service! {
         batch_get_anchors(v1::BatchGetAnchorsRequest) -> v1::BatchGetAnchorsResponse
             = batch_get, items = |it| it.ids.len();
         update_anchor(v1::UpdateAnchorRequest) -> v1::UpdateAnchorResponse = update;
+        batch_update_anchors(v1::BatchUpdateAnchorsRequest) -> v1::BatchUpdateAnchorsResponse
+            = batch_update, items = |it| it.requests.len();
         delete_anchor(v1::DeleteAnchorRequest) -> v1::DeleteAnchorResponse = delete;
         batch_delete_anchors(v1::BatchDeleteAnchorsRequest) -> v1::BatchDeleteAnchorsResponse
             = batch_delete, items = |it| it.items.len();
@@ -126,7 +129,7 @@ pub(super) struct NewAnchor {
     pub(super) draft: AnchorDraft,
     /// The id that it had before and keeps; `None`: it gets one.
     id: Option<AnchorId>,
-    alias: Option<Alias>,
+    pub(super) alias: Option<Alias>,
     pub(super) map: Option<(FeatureMap, MapQuality)>,
 }
 
@@ -150,7 +153,7 @@ impl NewAnchor {
         Anchor { alias: self.alias.clone(), ..self.draft.clone().into_anchor(id) }
     }
 
-    fn write(&self, id: AnchorId) -> Write {
+    pub(super) fn write(&self, id: AnchorId) -> Write {
         let anchor = self.anchor(id);
         match self.map.clone() {
             None => Write::Create(Box::new(anchor)),
@@ -334,47 +337,108 @@ async fn batch_get(
 
 pub(super) async fn update(
     call: Call,
-    mut request: v1::UpdateAnchorRequest,
+    request: v1::UpdateAnchorRequest,
 ) -> Result<v1::UpdateAnchorResponse, Failure> {
-    let anchor = request.anchor.as_mut().ok_or_else(|| FieldError::missing("anchor"))?;
-    let name = names::stand_in(call.account()?, "anchor.id", &mut anchor.id)?;
-    let either_keys = expand_either_keys(request.update_mask.as_mut());
-    let update = anchor_update_from_wire(request)?;
-    let (id, _) = names::resolve_name(&call, name, Purpose::Write(update.request_id)).await?;
-    let (patch, if_version) = (Box::new(update.patch), update.if_version);
-    let write = match update.edits {
-        edits if edits.is_empty() => Write::Update { id, patch, if_version },
-        edits => Write::Edit { id, patch, edits, if_version },
-    };
-    confinement::check_change(&call, id, &write).await?;
-    if update.creator.is_some() || update.alias.is_some() || !either_keys.is_empty() {
-        // Creator and alias never change, so the check need not be atomic with the write. If the anchor is
-        // gone, the write says so, or repeats its first outcome.
-        let (mut found, _) = call.get_all(&[id], &read_from_wire(None)?).await;
-        if let Some(stored) = found.pop().ok_or_else(lost)?? {
-            let has =
-                |key: &str| map_key(key).is_ok_and(|key| stored.properties.contains_key(&key));
-            if let Some(key) = either_keys.iter().find(|key| has(key) && has(&snake_case(key))) {
-                return Err(FieldError::ambiguous_key(key).into());
-            }
-            let alias = stored.alias.as_ref().map_or("", Alias::as_str);
-            let fixed = [
-                ("anchor.creator", update.creator, stored.creator.as_str()),
-                ("anchor.alias", update.alias, alias),
-            ];
-            for (field, given, stored) in fixed {
-                if given.is_some_and(|given| given != stored) {
-                    return Err(FieldError::invalid(field, "cannot be changed").into());
-                }
-            }
-        }
+    if request.allow_missing() {
+        return Box::pin(upsert::upsert(call, request)).await;
     }
-    let (anchor, contributions) = change_one(&call, id, update.request_id, write).await?;
+    let change = Change::from_wire(call.account()?, request)?;
+    let request_id = change.update.request_id;
+    let (id, _) =
+        names::resolve_name(&call, change.name.clone(), Purpose::Write(request_id)).await?;
+    let write = checked_writes(&call, &[(&change, id)]).await?.pop().ok_or_else(lost)??;
+    let (anchor, contributions) = change_one(&call, id, request_id, write).await?;
     Ok(v1::UpdateAnchorResponse {
         anchor,
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token(&contributions),
+        created: None,
     })
+}
+
+/// What a single update, an item of a batch or an upsert changes.
+pub(super) struct Change {
+    pub(super) name: AnchorRef,
+    pub(super) update: AnchorUpdate,
+    either_keys: Vec<String>,
+}
+
+impl Change {
+    pub(super) fn from_wire(
+        account: AccountNumber,
+        mut request: v1::UpdateAnchorRequest,
+    ) -> Result<Self, FieldError> {
+        let anchor = request.anchor.as_mut().ok_or_else(|| FieldError::missing("anchor"))?;
+        let name = names::stand_in(account, "anchor.id", &mut anchor.id)?;
+        let either_keys = expand_either_keys(request.update_mask.as_mut());
+        let update = anchor_update_from_wire(request)?;
+        Ok(Self { name, update, either_keys })
+    }
+
+    pub(super) fn write(&self, id: AnchorId) -> Write {
+        let (patch, if_version) = (Box::new(self.update.patch.clone()), self.update.if_version);
+        match self.update.edits.clone() {
+            edits if edits.is_empty() => Write::Update { id, patch, if_version },
+            edits => Write::Edit { id, patch, edits, if_version },
+        }
+    }
+
+    fn needs_stored(&self) -> bool {
+        self.update.creator.is_some() || self.update.alias.is_some() || !self.either_keys.is_empty()
+    }
+
+    /// Creator and alias never change, so this check need not be atomic with the write.
+    fn check_stored(&self, stored: &Anchor) -> Result<(), FieldError> {
+        let has = |key: &str| map_key(key).is_ok_and(|key| stored.properties.contains_key(&key));
+        if let Some(key) = self.either_keys.iter().find(|key| has(key) && has(&snake_case(key))) {
+            return Err(FieldError::ambiguous_key(key));
+        }
+        let alias = stored.alias.as_ref().map_or("", Alias::as_str);
+        let fixed = [
+            ("anchor.creator", &self.update.creator, stored.creator.as_str()),
+            ("anchor.alias", &self.update.alias, alias),
+        ];
+        for (field, given, stored) in fixed {
+            if given.as_deref().is_some_and(|given| given != stored) {
+                return Err(FieldError::invalid(field, "cannot be changed"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The write of each change to its anchor, still without its guard, or why the caller may not make it.
+/// The anchors that a check needs are read together.
+pub(super) async fn checked_writes(
+    call: &Call,
+    changes: &[(&Change, AnchorId)],
+) -> Result<Vec<Result<Write, Failure>>, Failure> {
+    let (mut writes, mut unread) = (Vec::with_capacity(changes.len()), Vec::new());
+    for (item, (change, id)) in changes.iter().enumerate() {
+        let write = change.write(*id);
+        let needs_stored = confinement::check_new_values(call, &write);
+        if needs_stored.as_ref().is_ok_and(|needs| *needs || change.needs_stored()) {
+            unread.push(item);
+        }
+        writes.push(needs_stored.map(|_| write));
+    }
+    if unread.is_empty() {
+        return Ok(writes);
+    }
+    let ids: Vec<_> = unread.iter().map(|item| changes[*item].1).collect();
+    let (found, _) = call.get_all(&ids, &read_from_wire(None)?).await;
+    for (item, found) in unread.into_iter().zip(found) {
+        let checked = found.and_then(|found| {
+            // If the anchor is gone, the write says so, or repeats its first outcome.
+            let (Some(stored), Ok(write)) = (found, &writes[item]) else { return Ok(()) };
+            confinement::check_stored(call, &stored, write)?;
+            Ok(changes[item].0.check_stored(&stored)?)
+        });
+        if let Err(failure) = checked {
+            writes[item] = Err(failure);
+        }
+    }
+    Ok(writes)
 }
 
 /// Makes a mask name both spellings of each key that may be meant in either. Returns those keys.
@@ -427,15 +491,21 @@ pub(super) async fn change_one(
     write: Write,
 ) -> Result<(Option<v1::Anchor>, Contributions), Failure> {
     let (outcome, contributions) = write_one(call, id, request_id, write).await?;
+    match changed(call, outcome) {
+        Ok(anchor) => Ok((anchor, contributions)),
+        Err(failure) => Err(failure.having_seen(&session_token(&contributions))),
+    }
+}
+
+/// The anchor that a change left; `None` if this is a retry and it is gone since.
+pub(super) fn changed(call: &Call, outcome: Outcome) -> Result<Option<v1::Anchor>, Failure> {
     match outcome {
         Outcome::Written { anchor, .. } => {
             // A retry passes no guard, and gets the anchor as it is by then.
             let anchor = anchor.filter(|anchor| call.caller.sees(anchor));
-            Ok((anchor.map(|anchor| anchor_to_wire(&anchor)), contributions))
+            Ok(anchor.map(|anchor| anchor_into_wire(Arc::unwrap_or_clone(anchor))))
         }
-        Outcome::Rejected(rejection) => {
-            Err(refused(&rejection).having_seen(&session_token(&contributions)))
-        }
+        Outcome::Rejected(rejection) => Err(refused(&rejection)),
         Outcome::Deleted { .. }
         | Outcome::Ticked
         | Outcome::Retired { .. }

@@ -9,7 +9,7 @@ use anchorhold_consensus::FORMAT_10;
 use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
 use anchorhold_geometry::{Meters, Orientation};
 use anchorhold_model::catalog::AccessRole;
-use anchorhold_model::{Alias, AnchorId, Guard, Pose, Space, Viewer, Write};
+use anchorhold_model::{Alias, Anchor, AnchorId, Guard, Pose, Space, Timestamp, Viewer, Write};
 use anchorhold_proto::convert::{AnchorDraft, NearSpec, Place, RegionSpec, Scope, read_from_wire};
 use anchorhold_proto::limits::CREATOR_BYTES_MAX;
 use anchorhold_proto::{Failure, Reason};
@@ -110,22 +110,35 @@ pub(super) async fn check_deletes(
 
 /// Refuses a change that the caller may not make. Reads nothing for an owner without a guard.
 pub(super) async fn check_change(call: &Call, id: AnchorId, write: &Write) -> Result<(), Failure> {
-    let mut expiry = None;
-    if let Write::Update { patch, .. } | Write::Edit { patch, .. } = write {
-        patch.pose.as_ref().map_or(Ok(()), |pose| check_pose(call, pose))?;
-        expiry =
-            patch.expire_time.flatten().filter(|_| call.caller.role() != Some(AccessRole::Owner));
-    }
-    let guard = confining_guard(call);
-    if guard.is_none() && expiry.is_none() {
+    if !check_new_values(call, write)? {
         return Ok(());
     }
     let (mut found, _) = call.get_all(&[id], &read_from_wire(None)?).await;
     // If it is gone, the shard says so, or repeats a retry's first outcome.
     let Some(stored) = found.pop().ok_or_else(lost)?? else { return Ok(()) };
-    if let Some(guard) = guard {
-        guard.check(&stored, write).map_err(|rejection| refused(&rejection))?;
+    check_stored(call, &stored, write)
+}
+
+/// The part of [`check_change`] that needs no anchor. Returns whether [`check_stored`] must follow.
+pub(super) fn check_new_values(call: &Call, write: &Write) -> Result<bool, Failure> {
+    if let Write::Update { patch, .. } | Write::Edit { patch, .. } = write {
+        patch.pose.as_ref().map_or(Ok(()), |pose| check_pose(call, pose))?;
     }
+    Ok(confining_guard(call).is_some() || restricted_expiry(call, write).is_some())
+}
+
+/// The expiry that a write sets, unless the caller may set any.
+fn restricted_expiry(call: &Call, write: &Write) -> Option<Timestamp> {
+    let (Write::Update { patch, .. } | Write::Edit { patch, .. }) = write else { return None };
+    patch.expire_time.flatten().filter(|_| call.caller.role() != Some(AccessRole::Owner))
+}
+
+/// The part of [`check_change`] that needs the stored anchor.
+pub(super) fn check_stored(call: &Call, stored: &Anchor, write: &Write) -> Result<(), Failure> {
+    if let Some(guard) = confining_guard(call) {
+        guard.check(stored, write).map_err(|rejection| refused(&rejection))?;
+    }
+    let expiry = restricted_expiry(call, write);
     if expiry.is_some_and(|new| stored.expire_time.is_none_or(|old| new < old)) {
         let message = "bringing an anchor's expiry forward deletes it, which needs the role owner";
         return Err(Failure::new(Reason::PermissionDenied, message));

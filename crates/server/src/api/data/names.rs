@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_model::{AccountNumber, Alias, Anchor, AnchorId, OperationId, RequestId};
 use anchorhold_proto::convert::{ALIAS_PREFIX, AnchorRef, ReadSpec, check_batch, read_from_wire};
-use anchorhold_proto::{Failure, Reason};
+use anchorhold_proto::{Failure, FieldError, Reason};
 
 use super::reply::session_token;
 use super::{confinement, visibility};
@@ -44,7 +44,7 @@ pub(super) fn stand_in(
     account: AccountNumber,
     field: &str,
     text: &mut String,
-) -> Result<AnchorRef, Failure> {
+) -> Result<AnchorRef, FieldError> {
     let name = AnchorRef::from_wire(text).map_err(|error| error.within(field))?;
     if let AnchorRef::Alias(alias) = &name {
         *text = alias.slot(account).to_string();
@@ -83,9 +83,18 @@ pub(super) async fn resolve(
     names: &[AnchorRef],
     purpose: Purpose<'_>,
 ) -> Result<(Vec<Result<AnchorId, Failure>>, Contributions), Failure> {
+    resolve_items(call, &Vec::from_iter(names.iter().enumerate()), purpose).await
+}
+
+/// As [`resolve`], for some names of a batch, each with its place in the batch.
+pub(super) async fn resolve_items(
+    call: &Call,
+    names: &[(usize, &AnchorRef)],
+    purpose: Purpose<'_>,
+) -> Result<(Vec<Result<AnchorId, Failure>>, Contributions), Failure> {
     let account = call.account()?;
     let (mut ids, mut wanted) = (Vec::with_capacity(names.len()), Vec::new());
-    for (item, name) in names.iter().enumerate() {
+    for (item, (_, name)) in names.iter().enumerate() {
         ids.push(match name {
             AnchorRef::Id(id) => own(account, *id),
             AnchorRef::Alias(alias) => {
@@ -103,7 +112,8 @@ pub(super) async fn resolve(
     let aliases = Aliases::new(&call.core, &call.deadline);
     let slots = wanted.iter().map(|(item, alias)| (*item, alias.slot(account)));
     let (claims, mut seen) = if let Purpose::Write(Some(request_id)) = purpose {
-        let pins: Vec<_> = slots.map(|(item, slot)| (operation(request_id, item), slot)).collect();
+        let pins: Vec<_> =
+            slots.map(|(item, slot)| (operation(request_id, names[item].0), slot)).collect();
         aliases.pin(&pins).await
     } else {
         let slots: Vec<_> = slots.map(|(_, slot)| slot).collect();

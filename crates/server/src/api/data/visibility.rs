@@ -65,9 +65,14 @@ pub(super) async fn conceal_holders<T>(call: &Call, results: &mut [Result<T, Fai
     };
     for (item, failure) in taken.into_iter().enumerate() {
         if !matches!(found.get(item), Some(Ok(Some(_)))) {
-            *failure = Failure::new(Reason::AliasExists, "another anchor has this alias");
+            *failure = alias_of_hidden();
         }
     }
+}
+
+/// ALIAS_EXISTS without the id of the anchor that has the alias.
+pub(super) fn alias_of_hidden() -> Failure {
+    Failure::new(Reason::AliasExists, "another anchor has this alias")
 }
 
 /// The contributions of the shards that own one of some keys. A create with an alias also asks the shard

@@ -9,6 +9,7 @@ use anchorhold_proto::limits::{
 };
 use anchorhold_proto::v1::batch_create_anchors_result::Result as Created;
 use anchorhold_proto::v1::batch_get_anchors_result::Result as Got;
+use anchorhold_proto::v1::batch_update_anchors_result::Result as Updated;
 use anchorhold_proto::{Failure, FieldError, Reason, v1};
 use prost::Message;
 use tonic::metadata::MetadataMap;
@@ -84,14 +85,32 @@ pub(crate) fn fit_got(response: &mut v1::BatchGetAnchorsResponse, bytes_max: Opt
 /// Shortens the last anchors as `ids_only` does.
 pub(crate) fn fit_created(response: &mut v1::BatchCreateAnchorsResponse, bytes_max: Option<usize>) {
     let excess = excess(response, bytes_max);
-    let whole = shorten_tail(&mut response.results, excess, |item| {
-        let Some(Created::Anchor(anchor)) = &mut item.result else { return 0 };
+    response.ids_only_from = keep_ids_only(&mut response.results, excess, |item| {
+        if let Some(Created::Anchor(anchor)) = &mut item.result { Some(anchor) } else { None }
+    });
+}
+
+/// As [`fit_created`].
+pub(crate) fn fit_updated(response: &mut v1::BatchUpdateAnchorsResponse, bytes_max: Option<usize>) {
+    let excess = excess(response, bytes_max);
+    response.ids_only_from = keep_ids_only(&mut response.results, excess, |item| {
+        if let Some(Updated::Anchor(anchor)) = &mut item.result { Some(anchor) } else { None }
+    });
+}
+
+/// Shortens the anchors of the last items. Returns the index of the first of those, if there is one.
+fn keep_ids_only<Item>(
+    items: &mut [Item],
+    excess: usize,
+    anchor_of: fn(&mut Item) -> Option<&mut v1::Anchor>,
+) -> Option<u32> {
+    let whole = shorten_tail(items, excess, |item| {
+        let Some(anchor) = anchor_of(item) else { return 0 };
         let before = anchor.encoded_len();
         *anchor = id_only(std::mem::take(anchor));
         before - anchor.encoded_len()
     });
-    let is_cut = whole < response.results.len();
-    response.ids_only_from = u32::try_from(whole).ok().filter(|_| is_cut);
+    u32::try_from(whole).ok().filter(|_| whole < items.len())
 }
 
 /// What `ids_only` leaves of an anchor.

@@ -299,7 +299,8 @@ impl History {
                 let update_mask = Some(prost_types::FieldMask { paths: texts(&[path]) });
                 let anchor =
                     Some(v1::Anchor { id, etag, quality: Some(0.5), ..Default::default() });
-                v1::UpdateAnchorRequest { anchor, update_mask, request_id }.encode_to_vec()
+                v1::UpdateAnchorRequest { anchor, update_mask, request_id, allow_missing: None }
+                    .encode_to_vec()
             }
             "DeleteAnchor" => {
                 v1::DeleteAnchorRequest { id: self.doomed(), etag, request_id }.encode_to_vec()

@@ -16,7 +16,7 @@ use futures::TryStreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
 use hyper::body::Frame;
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions, Value};
 use prost_types::field_descriptor_proto::Type;
 use prost_types::method_options::IdempotencyLevel;
 use prost_types::{FieldMask, FileDescriptorSet};
@@ -39,8 +39,9 @@ const QUOTED_BYTES_MAX: usize = 128 << 10;
 const PLACEHOLDER: &[u8] = b"a_very_long_string";
 /// Characters of a field's path, and of what is wrong with it, at most.
 const ERROR_CHARS_MAX: usize = 200;
-/// The one request with a field mask is that of `UpdateAnchor`.
+/// The one message with a field mask is the request of `UpdateAnchor`, which a batch holds too.
 const FIELD_MASK: &str = ".google.protobuf.FieldMask";
+const BATCH_UPDATE: &str = "BatchUpdateAnchorsRequest";
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// A shorter response is not worth compressing.
 const GZIP_BYTES_MIN: usize = 1 << 10;
@@ -105,7 +106,7 @@ impl Rpc {
         }
         let standard = DescriptorPool::from_file_descriptor_set(standard)?;
         // Under another name a field mask is an ordinary message.
-        let mut masked = Vec::new();
+        let mut masked = vec![BATCH_UPDATE.to_owned()];
         for message in files.file.iter_mut().flat_map(|file| &mut file.message_type) {
             if message.name() == "FieldMask" {
                 message.name = Some("FieldMaskPaths".to_owned());
@@ -150,6 +151,9 @@ impl Rpc {
         let message = self.parse(json)?;
         if self.request_with_paths.is_none() {
             return Ok(message.encode_to_vec());
+        }
+        if self.request.name() == BATCH_UPDATE {
+            return Ok(with_exact_masks(message)?.encode_to_vec());
         }
         Ok(with_exact_mask(message)?.encode_to_vec())
     }
@@ -248,6 +252,21 @@ impl Transcoder {
         }
         Ok(converted.into())
     }
+}
+
+/// A batch of updates whose masks have the paths of gRPC.
+fn with_exact_masks(
+    mut message: DynamicMessage,
+) -> Result<v1::BatchUpdateAnchorsRequest, FieldError> {
+    let items = message.take_field_by_name("requests");
+    let batch = message.transcode_to().map_err(|error| FieldError::invalid("request", error))?;
+    let Some(Value::List(items)) = items else { return Ok(batch) };
+    let requests = items.into_iter().enumerate().map(|(item, value)| {
+        let Value::Message(request) = value else { return Err(FieldError::missing("requests")) };
+        with_exact_mask(request).map_err(|error| error.within(format_args!("requests[{item}]")))
+    });
+    let requests = requests.collect::<Result<_, _>>()?;
+    Ok(v1::BatchUpdateAnchorsRequest { requests, ..batch })
 }
 
 /// An update whose mask has the paths of gRPC.
