@@ -1,6 +1,7 @@
 //! The clients: they make the account, write and read while faults run, and find out at the end
 //! what became of each write.
 
+mod copy;
 mod deposed_leader;
 pub(crate) mod large_maps;
 mod missed_split;
@@ -129,15 +130,18 @@ pub(crate) async fn live(world: Arc<World>) -> turmoil::Result {
     let workers: Vec<_> = workers.collect();
     let splitter = tokio::spawn(Arc::clone(&clients).split(world.random("splits", 0)));
     let merger = tokio::spawn(Arc::clone(&clients).merge(world.random("merges", 0)));
+    let consumer = tokio::spawn(copy::Consumer::run(Arc::clone(&clients)));
     for worker in workers {
         worker.await?;
     }
     splitter.await?;
     merger.await?;
+    let consumer = consumer.await?;
     while world.phase() < Phase::Resolving {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     clients.resolve().await;
+    consumer.check(&clients).await;
     clients.read_back().await;
     if has_large_maps(world.seed) {
         large_maps::store(&clients).await;

@@ -63,6 +63,8 @@ pub struct History {
     numbers: BTreeMap<String, usize>,
     /// When each value was first sent.
     pub sent_us: BTreeMap<u64, u64>,
+    /// Anchors that the consumer was sent as their ids alone.
+    pub unchanged: usize,
 }
 
 impl History {

@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering;
 
 use anchorhold_consensus::ConsensusConfig;
 use anchorhold_consensus::hooks::Hooks;
-use anchorhold_server::{AdminKey, DiskConfig, Node, NodeConfig, NodeSeams, PlacementSettings};
+use anchorhold_server::{
+    AdminKey, DiskConfig, Limits, Node, NodeConfig, NodeSeams, PlacementSettings,
+};
 use rand::Rng;
 use tokio::sync::Notify;
 
@@ -71,6 +73,8 @@ fn config(world: &World, node: usize) -> NodeConfig {
             absent_ms: 3_000,
             ..PlacementSettings::default()
         },
+        // About 50 changes, so that the consumer has gaps to catch up on.
+        limits: Limits { watch_history_bytes_max: 16 << 10, ..Limits::default() },
         // The disks have a few megabytes.
         disk: DiskConfig {
             almost_full_bytes: 128 << 10,

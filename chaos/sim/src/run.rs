@@ -73,6 +73,8 @@ pub struct Summary {
     pub operations: usize,
     /// Anchors made.
     pub anchors: usize,
+    /// Anchors that the consumer was sent as their ids alone, while it caught up.
+    pub unchanged: usize,
     /// Elections won.
     pub elections: usize,
     /// Committed entries, over all shards and the catalog.
@@ -170,6 +172,7 @@ pub fn run(seed: u64, options: Options) -> Result<Summary, Failure> {
         changes: run.plan.len(),
         operations: history.operations.len(),
         anchors: history.anchors.len(),
+        unchanged: history.unchanged,
         elections: invariants.election_safety.elections(),
         committed: invariants.leader_completeness.committed(),
         compared: invariants.state_equality.compared(),

@@ -73,6 +73,7 @@ fn clusters_keep_every_promise_under_faults_and_recover_after_them() {
     let total = |count: fn(&Summary) -> usize| summaries.iter().map(count).sum::<usize>();
     let rounds = total(|summary| summary.round_requests);
     assert!(0 < rounds && rounds < total(|summary| summary.term_requests), "{summaries:?}");
+    assert!(0 < total(|summary| summary.unchanged), "the consumer never met a gap: {summaries:?}");
     // The account begins with four.
     let splits: usize = summaries.iter().map(|summary| summary.shards + summary.merged - 4).sum();
     assert!(3 <= splits, "{splits} splits in six runs");

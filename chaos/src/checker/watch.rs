@@ -2,7 +2,8 @@
 //!
 //! A *run* is what one watcher received from a start to the next. A run that ended early, by choice or by
 //! an error that says so, may lack its last changes but no earlier one: a write is missing from it if a
-//! later state of the same anchor is there. The last run must have everything.
+//! later state of the same anchor is there. The last run must have everything. Of a consumer that
+//! catches up, which skips states, only the last copy is checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -95,6 +96,11 @@ impl Watches {
             }
             Seen::Synced => self.runs.entry(watcher).or_default().synced_ns = Some(at_ns),
             Seen::Event(kind, row) => self.add_event(watcher, at_ns, kind, row),
+            Seen::Copy(rows) => {
+                let kept = |row| Followed { last: (EventKind::Existing, row), values: [].into() };
+                let anchors = rows.into_iter().map(|row| (row.id, kept(row)));
+                self.runs.entry(watcher).or_default().anchors = anchors.collect();
+            }
             Seen::End(store) => {
                 let run = self.runs.remove(&watcher).unwrap_or_default();
                 self.check_complete(watcher, &run, true);
@@ -254,6 +260,23 @@ mod tests {
         assert_eq!(broken(&[one, two], Some(&[3])), [1, 0, 1]);
         assert_eq!(broken(&[one, two, three], Some(&[])), [0, 0, 1]);
         assert_eq!(broken(&[(Existing, 1), two, three], Some(&[3])), [0, 1, 0], "after the sync");
+    }
+
+    #[test]
+    fn the_copy_of_a_consumer_must_equal_the_store() {
+        let differences = |copy: &[u64], store: &[u64]| {
+            let mut watches = Watches::default();
+            let [copy, store] = [copy, store].map(|it| it.iter().copied().map(row).collect());
+            for what in [Seen::Copy(copy), Seen::End(store)] {
+                watches.add_watched(Watched { watcher: 0, at_ns: 1, what });
+            }
+            watches.finish().count(Invariant::WatchMirrorEqual)
+        };
+        assert_eq!(differences(&[3], &[3]), 0);
+        assert_eq!(
+            [differences(&[2], &[3]), differences(&[2], &[]), differences(&[], &[3])],
+            [1; 3]
+        );
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub enum Seen {
     Synced,
     /// An event.
     Event(EventKind, Row),
+    /// What a consumer that catches up holds in the end. Its events are not recorded.
+    Copy(Vec<Row>),
     /// The writes have ended, its stream is silent, and the store holds these anchors of its filter.
     End(Vec<Row>),
 }

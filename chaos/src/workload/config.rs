@@ -135,6 +135,10 @@ configs! {
     WatchConfig {
         /// Watchers. Of every three, one has a filter and one keeps starting again.
         watchers: u32 = 3;
+        /// Further watchers that are stopped for long, and catch up. They need format 10.
+        consumers: u32 = 0;
+        /// The longest time for which one of those is stopped.
+        stop_ms_max: u32 = 120_000;
         /// Anchors that all clients update.
         keys: u32 = 4;
         /// Share of the new anchors that expire within seconds, in [0, 1).
@@ -280,6 +284,11 @@ impl WorkloadConfig {
             }
             Self::Watch(c) => {
                 count("watchers", c.watchers, CLIENTS_MAX)?;
+                count(
+                    "watchers and consumers",
+                    c.watchers.saturating_add(c.consumers),
+                    CLIENTS_MAX,
+                )?;
                 count("keys", c.keys, ANCHORS_MAX)?;
                 in_unit(&[("expire_share", c.expire_share)])
             }

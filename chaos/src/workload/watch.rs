@@ -2,7 +2,8 @@
 //!
 //! Watchers come in threes: one of everything, one of the anchors with an even value, which updates move
 //! in and out, and one that keeps starting again, so that existing anchors join changes under load. Each
-//! drops its stream now and then, and resumes from its token at the next node.
+//! drops its stream now and then, and resumes from its token at the next node. A *consumer* is a further
+//! watcher that runs briefly, is stopped for long, and catches up.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use anchorhold_client::v1::WatchEventType as Type;
 use anchorhold_client::{Watch, v1};
+use anchorhold_proto::text::uuid_text;
 use anyhow::{Context as _, bail};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -32,6 +34,8 @@ const OWN_MAX: usize = 200;
 /// Mean time between two resumes of a watcher's own choice, and between two starts.
 const RESUME_MEAN: Duration = Duration::from_secs(8);
 const RESTART_MEAN: Duration = Duration::from_secs(4);
+/// Mean time for which a consumer runs.
+const CONSUMING_MEAN: Duration = Duration::from_millis(500);
 /// Silence after which a stream counts as drained in the end.
 const DRAINED: Duration = Duration::from_secs(2);
 /// How long a mirror may differ from the store in the end.
@@ -51,6 +55,8 @@ struct Watcher {
     stage: Arc<Stage>,
     recorder: Arc<WatchRecorder>,
     number: u32,
+    /// For a consumer, the mean time for which it is stopped.
+    stop_mean: Option<Duration>,
     watch: Watch,
     mirror: BTreeMap<u128, Row>,
     is_synced: bool,
@@ -64,9 +70,12 @@ impl Watchers {
         seed: u64,
     ) -> anyhow::Result<Self> {
         let (recorder, mut watchers) = (Arc::new(WatchRecorder::create(history)?), Self::default());
-        for number in 0..config.watchers {
+        for number in 0..config.watchers + config.consumers {
+            let is_consumer = config.watchers <= number;
             let watcher = Watcher {
-                watch: stage.client.watch(request(number, String::new())),
+                stop_mean: is_consumer
+                    .then(|| Duration::from_millis(config.stop_ms_max.into()) / 2),
+                watch: stage.client.watch(request(number, is_consumer, String::new())),
                 stage: Arc::clone(stage),
                 recorder: Arc::clone(&recorder),
                 number,
@@ -93,29 +102,45 @@ fn only_even(watcher: u32) -> bool {
     watcher % 3 == 1
 }
 
-fn request(watcher: u32, resume_token: String) -> v1::WatchRequest {
+fn request(watcher: u32, catch_up: bool, resume_token: String) -> v1::WatchRequest {
     let properties = [(PARITY.to_owned(), "0".to_owned())].into();
     let filter = only_even(watcher).then_some(v1::Filter { properties, ..Default::default() });
-    v1::WatchRequest { filter, include_existing: true, resume_token, ..Default::default() }
+    v1::WatchRequest {
+        filter,
+        include_existing: true,
+        catch_up,
+        resume_token,
+        ..Default::default()
+    }
 }
 
 impl Watcher {
     async fn run(mut self, mut rng: StdRng, writes_ended: Arc<AtomicBool>) -> anyhow::Result<()> {
         let mut after = |mean: Duration| Instant::now() + mean.mul_f64(rng.random_range(0.0..2.0));
-        let (mut resume_at, mut restart_at) = (after(RESUME_MEAN), after(RESTART_MEAN));
+        let resume_mean = if self.is_consumer() { CONSUMING_MEAN } else { RESUME_MEAN };
+        let (mut resume_at, mut restart_at) = (after(resume_mean), after(RESTART_MEAN));
         self.restart(None)?;
         while !writes_ended.load(Ordering::Relaxed) {
             self.receive().await?;
-            if self.number % 3 == 2 && restart_at <= Instant::now() {
+            if self.number % 3 == 2 && !self.is_consumer() && restart_at <= Instant::now() {
                 restart_at = after(RESTART_MEAN);
                 self.restart(None)?;
             } else if resume_at <= Instant::now() {
-                resume_at = after(RESUME_MEAN);
                 let token = self.watch.resume_token().to_owned();
-                self.watch = self.stage.client.watch(request(self.number, token));
+                self.watch =
+                    self.stage.client.watch(request(self.number, self.is_consumer(), token));
+                let open_at = self.stop_mean.map_or_else(Instant::now, &mut after);
+                while Instant::now() < open_at && !writes_ended.load(Ordering::Relaxed) {
+                    sleep(PAUSE).await;
+                }
+                resume_at = after(resume_mean);
             }
         }
         self.settle().await
+    }
+
+    fn is_consumer(&self) -> bool {
+        self.stop_mean.is_some()
     }
 
     /// Records the store once the mirror equals it, or has had long enough. Anchors may still expire.
@@ -132,11 +157,14 @@ impl Watcher {
                 break;
             }
         }
+        if self.is_consumer() {
+            self.record(Seen::Copy(self.mirror.values().copied().collect()))?;
+        }
         store.map_or(Ok(()), |rows| self.record(Seen::End(rows)))
     }
 
     async fn list(&mut self) -> Option<Vec<Row>> {
-        let filter = request(self.number, String::new()).filter;
+        let filter = request(self.number, false, String::new()).filter;
         let list = v1::ListAnchorsRequest { filter, page_size: 1_000, ..Default::default() };
         let (mut pages, mut rows) = (self.stage.client.list_all(list), Vec::new());
         while !pages.is_at_end() {
@@ -157,6 +185,9 @@ impl Watcher {
                 return Ok(());
             }
         };
+        if let Some(listed) = &response.listed {
+            self.mirror.retain(|id, _| !listed.removes(&uuid_text(*id)));
+        }
         for event in response.events {
             let kind = match event.r#type() {
                 Type::Existing => EventKind::Existing,
@@ -174,9 +205,13 @@ impl Watcher {
             } else {
                 self.mirror.insert(row.id, row);
             }
-            self.record(Seen::Event(kind, row))?;
+            if !self.is_consumer() {
+                self.record(Seen::Event(kind, row))?;
+            }
         }
-        if !self.is_synced && !response.existing_pending {
+        if self.is_consumer() {
+            self.is_synced = !response.existing_pending;
+        } else if !self.is_synced && !response.existing_pending {
             self.is_synced = true;
             self.record(Seen::Synced)?;
         }
@@ -237,7 +272,7 @@ mod tests {
     /// The shared anchors are created by code that knows nothing of watches.
     #[test]
     fn the_filter_passes_every_write_of_an_even_value_and_no_other() {
-        let filter = request(1, String::new()).filter.unwrap().properties;
+        let filter = request(1, false, String::new()).filter.unwrap().properties;
         let rng = &mut StdRng::seed_from_u64(1);
         for value in [4, 5] {
             let draft = Draft { value, position: anywhere(rng), expire: None };

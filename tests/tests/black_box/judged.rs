@@ -26,7 +26,7 @@ const WORKLOADS: [&str; 8] = [
     r#"{"kind": "expiry", "clients": 2, "live_ms_max": 2000, "rate": 20}"#,
     r#"{"kind": "session", "clients": 3, "keys": 6, "rate": 40}"#,
     r#"{"kind": "list", "clients": 2, "anchors": 150, "page_size": 20, "rate": 20}"#,
-    r#"{"kind": "watch", "clients": 2, "shards": 2, "rate": 20}"#,
+    r#"{"kind": "watch", "clients": 2, "shards": 2, "rate": 20, "consumers": 2, "stop_ms_max": 4000}"#,
     r#"{"kind": "app", "shards": 1, "rate": 20, "maps_at_start": 4, "map_bytes_max": 100000, "hosts": 0}"#,
 ];
 

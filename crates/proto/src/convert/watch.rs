@@ -1,4 +1,4 @@
-//! Requests to watch.
+//! Requests to watch, and what a page of the responses removes.
 
 use std::sync::Arc;
 
@@ -81,4 +81,12 @@ pub fn watch_from_wire(
         catch_up,
         query,
     })
+}
+
+impl v1::ListedRange {
+    /// Whether a copy must drop the anchor with this id, before it applies the response's events.
+    pub fn removes(&self, id: &str) -> bool {
+        (self.start.as_str()..self.end.as_str()).contains(&id)
+            && self.unchanged.binary_search_by(|it| it.as_str().cmp(id)).is_err()
+    }
 }
