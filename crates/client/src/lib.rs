@@ -73,6 +73,7 @@ mod download;
 mod error;
 mod escape;
 mod frame;
+pub mod geojson;
 mod hosting;
 mod link;
 mod method;

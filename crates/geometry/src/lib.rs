@@ -1,4 +1,4 @@
-//! Frames, rotations and poses.
+//! Frames, rotations, poses and shapes.
 //!
 //! Everything here is a pure function of its arguments. Positions on Earth are WGS84
 //! (EPSG:4979) at the edges and earth-centred, earth-fixed (ECEF, EPSG:4978) meters inside, so
@@ -10,6 +10,7 @@ mod ecef;
 pub mod geo_point;
 mod meters;
 pub mod orientation;
+pub mod shape;
 
 pub use ecef::Ecef;
 pub use geo_point::{GeoPoint, GeoPointError};

@@ -27,6 +27,7 @@ mod summary;
 mod totals;
 mod cell_postings;
 mod prefilter;
+mod shape_filter;
 mod rank_queue;
 mod groups;
 

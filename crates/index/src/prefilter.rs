@@ -4,12 +4,14 @@
 //!
 //! Not here: who sees an anchor, and whether it has expired.
 
+use anchorhold_geometry::shape::Side;
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{AnchorId, KeyRange};
-use anchorhold_proto::convert::{FilterSpec, RegionSpec};
+use anchorhold_proto::convert::{FilterSpec, RegionSpec, ShapeSpec};
 use anchorhold_proto::query::{Comparator, Condition, Decimal, TextField, TimeField};
 
 use crate::cell_postings::{CELLS_MAX, Cell};
+use crate::shape_filter;
 use crate::summary::{
     BloomFilter, FixedPosition, POSITION_ERROR_M, SMALL_NUMBERS, Summary, Term, TermHash, TermSet,
     to_fixed,
@@ -51,17 +53,9 @@ enum Test {
     Updated(Comparator, i128),
 }
 
-/// Where a summary lies. The minimum of two is their intersection, and the maximum their union.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Side {
-    Outside,
-    Edge,
-    Inside,
-}
-
 impl Prefilter {
     /// Prepares a query. With a region, only summaries of its space may be tested.
-    pub(crate) fn new(filter: &FilterSpec, region: Option<RegionSpec>) -> Self {
+    pub(crate) fn new(filter: &FilterSpec, region: Option<&RegionSpec>) -> Self {
         let properties = filter.properties.iter().map(|(key, value)| Test::property(key, value));
         let terms = (filter.tags_all.iter().map(|tag| Term::Tag(tag)))
             .chain(filter.creator.as_deref().map(Term::Creator))
@@ -72,14 +66,18 @@ impl Prefilter {
             .chain((!tags.is_empty()).then_some(Test::Any(tags)))
             .chain(filter.expression.as_ref().and_then(|it| Test::of(it.condition(), &mut false)));
         let test = Test::all(tests.collect());
-        let bounds = region.as_ref().map(bounds_of).unwrap_or_default();
+        let (bounds, region) = (region.map(bounds_of).unwrap_or_default(), region.cloned());
         let required = test.as_ref().map(Test::required).unwrap_or_default();
         Self { test, required, has_conditions: !filter.is_empty(), region, bounds }
     }
 
-    /// Whether a summary can fail the filter.
+    /// Whether a summary can fail the filter, or a shape, whose covering says little.
     pub(crate) fn is_selective(&self) -> bool {
-        self.test.is_some()
+        self.test.is_some() || self.shape().is_some()
+    }
+
+    fn shape(&self) -> Option<&ShapeSpec> {
+        if let Some(RegionSpec::Shape(shape)) = &self.region { Some(shape) } else { None }
     }
 
     /// Whether every anchor is certain to pass.
@@ -98,9 +96,12 @@ impl Prefilter {
         self.test.as_ref()?.cells(of_term)
     }
 
-    /// False only if the times of all anchors below a node fail the filter.
+    /// False only if the times of all anchors below a node fail the filter, or all lie outside a shape.
     pub(crate) fn may_pass_below(&self, node: &Node) -> bool {
+        let is_outside =
+            |shape| shape_filter::side(shape, Totals::of(node).bounds) == Side::Outside;
         self.test.as_ref().is_none_or(|test| test.may_pass_below(node))
+            && !self.shape().is_some_and(is_outside)
     }
 
     /// Appends the candidates among the summaries that lie in a range.
@@ -110,11 +111,27 @@ impl Prefilter {
         range: &KeyRange,
         found: &mut Vec<Candidate>,
     ) {
+        match self.shape() {
+            Some(shape) => shape_filter::visit_runs(shape, summaries, &mut |run, side| {
+                self.select_run(run, side, range, found);
+            }),
+            None => self.select_run(summaries, Side::Inside, range, found),
+        }
+    }
+
+    /// [`Self::select`] for summaries that all lie on one side of the shape, if there is one.
+    fn select_run(
+        &self,
+        summaries: &[Summary],
+        of_shape: Side,
+        range: &KeyRange,
+        found: &mut Vec<Candidate>,
+    ) {
         let with_terms = summaries.iter().filter(|it| it.terms.may_include(&self.required));
         for summary in with_terms.filter(|it| self.may_pass(it) && range.contains_id(it.id)) {
             let side = self.region.as_ref().map_or(Side::Inside, |it| self.side(it, summary));
             if side != Side::Outside {
-                let is_certain = side == Side::Inside && !self.has_conditions;
+                let is_certain = side.min(of_shape) == Side::Inside && !self.has_conditions;
                 found.push(Candidate { summary: *summary, is_certain });
             }
         }
@@ -133,6 +150,7 @@ impl Prefilter {
             RegionSpec::Cylinder { extent, .. } => {
                 return within(extent.radius_m, extent.reach_m()).min(between(z, z_bounds));
             }
+            RegionSpec::Shape(_) => return between(z, z_bounds),
             RegionSpec::GeoRectangle { is_full_circle: true, .. } => Side::Inside,
             // A pole has every longitude.
             RegionSpec::GeoRectangle { .. } if y == 0 || y == u32::MAX => Side::Edge,
@@ -177,6 +195,7 @@ fn bounds_of(region: &RegionSpec) -> [[u32; 2]; 3] {
         RegionSpec::Cylinder { extent, .. } => {
             [unbounded, unbounded, meters([extent.height_m_min, extent.height_m_max])]
         }
+        RegionSpec::Shape(ShapeSpec { heights_m, .. }) => [unbounded, unbounded, meters(heights_m)],
         RegionSpec::Sphere { .. } => [unbounded; 3],
     }
 }

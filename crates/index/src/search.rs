@@ -75,7 +75,7 @@ pub struct Listing<'a> {
     /// Only this space. The ranges must lie in it.
     pub space: Option<Space>,
     /// Only anchors inside. The ranges must lie in its space.
-    pub region: Option<RegionSpec>,
+    pub region: Option<&'a RegionSpec>,
     /// Only anchors that pass.
     pub filter: &'a FilterSpec,
     /// Anchors in the answer, at most.

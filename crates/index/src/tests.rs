@@ -5,7 +5,9 @@ mod draw;
 mod plain_scan;
 mod notes;
 mod cost;
+mod shapes;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -14,6 +16,11 @@ use anchorhold_model::{AccountNumber, Anchor, AnchorId, Pose, RequestId, Timesta
 use anchorhold_proto::convert::AnchorDraft;
 
 const ACCOUNT: AccountNumber = AccountNumber(1);
+
+thread_local! {
+    /// How many boxes and summaries this thread has tested against a shape.
+    pub(crate) static SHAPE_TESTS: Cell<usize> = const { Cell::new(0) };
+}
 
 pub(crate) fn anchor(item: u32, latitude_deg: f64, expire_time: Option<u64>) -> Arc<Anchor> {
     let point = GeoPoint::new(latitude_deg, 11.0, 0.0).unwrap();

@@ -15,6 +15,7 @@ pub(crate) type Node = sorted_set::Node<Summary, Arc<Totals>>;
 
 pub(crate) struct Totals {
     pub(crate) times: TimeBounds,
+    pub(crate) bounds: FixedBounds,
     /// Of a leaf only: the sums of its anchors' x and y.
     pub(crate) sums: [u64; 2],
     /// Of a leaf only: the highest zoom at which it lies in one tile.
@@ -30,26 +31,50 @@ pub(crate) struct TimeBounds {
     pub(crate) update: [Timestamp; 2],
 }
 
+/// The lowest x and y, and the highest.
+#[derive(Clone, Copy)]
+pub(crate) struct FixedBounds(pub(crate) [[u32; 2]; 2]);
+
 impl Totals {
     /// The node must not be empty.
     pub(crate) fn of(node: &Node) -> &Self {
         node.summary.get_or_init(|| {
             let first = &node.items[0];
             let (mut times, mut sums, mut differing) = (TimeBounds::of(first), [0; 2], 0);
-            node.children.iter().for_each(|child| times.extend(Self::of(child).times));
+            let mut bounds = FixedBounds::of(first);
+            for child in node.children.iter().map(|child| Self::of(child)) {
+                times.extend(child.times);
+                bounds = bounds.union(child.bounds);
+            }
             for summary in node.items.iter().filter(|_| node.is_leaf()) {
                 let (at, first) = (summary.position, first.position);
                 times.extend(TimeBounds::of(summary));
+                bounds = bounds.union(FixedBounds::of(summary));
                 sums = [sums[0] + u64::from(at.x), sums[1] + u64::from(at.y)];
                 differing |= (at.x ^ first.x) | (at.mercator_y ^ first.mercator_y);
             }
             Arc::new(Self {
                 times,
+                bounds,
                 sums,
                 zoom_max: differing.leading_zeros(),
                 groups: GroupCache::default(),
             })
         })
+    }
+}
+
+impl FixedBounds {
+    pub(crate) fn of(summary: &Summary) -> Self {
+        Self([[summary.position.x, summary.position.y]; 2])
+    }
+
+    pub(crate) fn union(self, Self([other_low, other_high]): Self) -> Self {
+        let [low, high] = self.0;
+        Self([
+            [0, 1].map(|at| low[at].min(other_low[at])),
+            [0, 1].map(|at| high[at].max(other_high[at])),
+        ])
     }
 }
 

@@ -7,7 +7,10 @@
 //!
 //! Not here: the exact distances of anchors (`localization`), which shards own a key (`catalog`).
 
+use std::sync::Arc;
+
 use anchorhold_geometry::GeoPoint;
+use anchorhold_geometry::shape::{Shape, Side};
 use s2::cap::Cap;
 use s2::cell::Cell;
 use s2::cellid::CellID;
@@ -16,7 +19,7 @@ use s2::point::Point;
 use s2::r3::vector::Vector;
 use s2::rect::Rect;
 use s2::region::{Region, RegionCoverer};
-use s2::s1::{ChordAngle, Rad};
+use s2::s1::ChordAngle;
 
 use crate::cell::{self, CellIndex};
 use crate::{AccountNumber, KeyRange, Pose, Space};
@@ -25,11 +28,13 @@ use crate::{AccountNumber, KeyRange, Pose, Space};
 pub const DRIFT_M_MAX: f64 = 100.0;
 /// Cells of a sphere's covering, at most; more where it lies on several faces of the S2 cube.
 pub const CELLS_MAX: usize = 8;
-/// The same for a rectangle. No index serves a large one, so every row of its covering may be read.
+/// The same for a rectangle or a shape. No index serves a large one, so every row of its covering may be read.
 const RECT_CELLS_MAX: usize = 32;
 
 /// Added to coverings and taken off bounds, in meters: far above the rounding of the arithmetic.
 const ROUNDING_M: f64 = 0.01;
+/// The drift as an angle: one of d / R reaches a chord of d / R and more.
+const DRIFT_RAD_MAX: f64 = (DRIFT_M_MAX + ROUNDING_M) / cell::SPHERE_RADIUS_M * 1.001;
 /// Added to the radius of a ball around cells, for rounding: of chords of the unit sphere.
 const BALL_ROUNDING: f64 = 1e-12;
 /// Levels of S2 cells in coverings: ids do not tell more than level 22.
@@ -153,9 +158,12 @@ fn widened_cap(point: GeoPoint, radius_m: f64) -> Option<Cap> {
 
 /// Keys of an account under which every anchor lies whose pose is in a rectangle. Sorted, merged.
 pub fn cover_rect(account: AccountNumber, rect: &GeoRect) -> Vec<KeyRange> {
-    // An angle of d / R reaches a chord of d / R and more.
-    let margin = Rad((DRIFT_M_MAX + ROUNDING_M) / cell::SPHERE_RADIUS_M * 1.001);
-    cover(account, &RectRegion(widened(rect, margin.0)), RECT_CELLS_MAX)
+    cover(account, &RectRegion(widened(rect, DRIFT_RAD_MAX)), RECT_CELLS_MAX)
+}
+
+/// Keys of an account under which every anchor lies whose pose is in a shape on Earth. Sorted, merged.
+pub fn cover_shape(account: AccountNumber, shape: &Arc<Shape>) -> Vec<KeyRange> {
+    cover(account, &ShapeRegion(Arc::clone(shape)), RECT_CELLS_MAX)
 }
 
 /// The rectangle with everything around it that is within an angle (radians).
@@ -214,6 +222,41 @@ impl Region for RectRegion {
         } else {
             self.0.intersects_cell(cell)
         }
+    }
+}
+
+/// A shape to cover.
+struct ShapeRegion(Arc<Shape>);
+
+impl ShapeRegion {
+    /// The side of a box around the poses of all anchors whose homes are in a cell.
+    fn side(&self, cell: &Cell) -> Side {
+        let Ball { center, radius } = Ball::of_cell(cell);
+        let angle = 2.0 * (radius / 2.0).asin() + DRIFT_RAD_MAX;
+        let (longitude, parallel) = (center.y.atan2(center.x), center.x.hypot(center.y));
+        let (latitude, pole) = (center.z.atan2(parallel), std::f64::consts::FRAC_PI_2);
+        let [south, north] = [latitude - angle, latitude + angle].map(|it| it.clamp(-pole, pole));
+        let [west, east] = if south == -pole || north == pole {
+            [-180.0, 180.0]
+        } else {
+            let widest = (angle.sin() / parallel).min(1.0).asin();
+            [longitude - widest, longitude + widest].map(f64::to_degrees)
+        };
+        self.0.side([[west, south.to_degrees()], [east, north.to_degrees()]])
+    }
+}
+
+impl Region for ShapeRegion {
+    fn cap_bound(&self) -> Cap {
+        Cap::full()
+    }
+
+    fn contains_cell(&self, cell: &Cell) -> bool {
+        self.side(cell) == Side::Inside
+    }
+
+    fn intersects_cell(&self, cell: &Cell) -> bool {
+        self.side(cell) != Side::Outside
     }
 }
 
@@ -403,15 +446,19 @@ fn below_chord_m(chord: f64) -> f64 {
 impl BoundedCell {
     fn new(cell_id: CellID) -> Self {
         let cell = Cell::from(cell_id);
-        let center = cell.center().0;
-        let corners = cell.vertices();
-        // The farthest point of a cell is a corner.
-        let radius = corners.iter().map(|corner| center.distance(&corner.0)).fold(0.0, f64::max);
-        Self { cell, ball: Ball { center, radius: radius + BALL_ROUNDING } }
+        Self { ball: Ball::of_cell(&cell), cell }
     }
 }
 
 impl Ball {
+    fn of_cell(cell: &Cell) -> Self {
+        let center = cell.center().0;
+        let corners = cell.vertices();
+        // The farthest point of a cell is a corner.
+        let radius = corners.iter().map(|corner| center.distance(&corner.0)).fold(0.0, f64::max);
+        Self { center, radius: radius + BALL_ROUNDING }
+    }
+
     /// Around the center of area, about, of some cells.
     fn around(cells: &[BoundedCell]) -> Option<Self> {
         let area = |cell: &BoundedCell| cell.ball.radius * cell.ball.radius;

@@ -10,4 +10,4 @@ compile_error!("the anchorhold command needs Linux or macOS; on Windows, build i
 pub mod open_files;
 mod text_file;
 
-pub use text_file::read_text_file;
+pub use text_file::{read_text_file, read_text_file_up_to};

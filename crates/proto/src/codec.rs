@@ -19,10 +19,12 @@ use crate::{Failure, Reason, v1};
 
 /// Fields of a request, at most. A batch has one for each item.
 const FIELDS_MAX: usize = 2_048;
-/// Fields of everything directly inside a request, at most. Only a batch of updates has deeper lists.
+/// Fields of everything directly inside a request, at most. Only updates and regions have deeper lists.
 const INNER_FIELDS_MAX: usize = 131_072;
 /// Fields of all anchors and masks of a batch of updates, at most.
 const UPDATE_FIELDS_MAX: usize = 2 * INNER_FIELDS_MAX;
+/// The level of a request's fields at which the rings of a polygon are: region, polygon, polygons, rings.
+const RING_LEVEL: usize = 4;
 
 const _: () = {
     assert!(BATCH_ITEMS_MAX + 8 < FIELDS_MAX);
@@ -68,6 +70,9 @@ impl<U: Message + Default + 'static> Decoder for CountingDecoder<U> {
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // tonic hands a message over in one piece.
         check(buffer.chunk())?;
+        if has_region(TypeId::of::<U>()) {
+            check_region(buffer.chunk())?;
+        }
         if TypeId::of::<U>() == TypeId::of::<v1::BatchUpdateAnchorsRequest>() {
             check_updates(buffer.chunk())?;
         }
@@ -96,6 +101,28 @@ fn check(message: &[u8]) -> Result<(), Failure> {
 fn check_updates(message: &[u8]) -> Result<(), Failure> {
     let mut fields = Fields(message).flat_map(Fields).flat_map(Fields);
     fields.nth(UPDATE_FIELDS_MAX).map_or(Ok(()), |_| Err(too_many()))
+}
+
+fn has_region(request: TypeId) -> bool {
+    [
+        TypeId::of::<v1::ListAnchorsRequest>(),
+        TypeId::of::<v1::CountAnchorsRequest>(),
+        TypeId::of::<v1::LocateRequest>(),
+        TypeId::of::<v1::WatchRequest>(),
+    ]
+    .contains(&request)
+}
+
+/// As [`check`], down to the rings and lines of a region.
+fn check_region(message: &[u8]) -> Result<(), Failure> {
+    fn count(message: &[u8], levels: usize, left: &mut usize) -> Option<()> {
+        Fields(message).try_for_each(|field| {
+            *left = left.checked_sub(1)?;
+            if 1 < levels { count(field, levels - 1, left) } else { Some(()) }
+        })
+    }
+    let mut left = INNER_FIELDS_MAX;
+    count(message, RING_LEVEL, &mut left).ok_or_else(too_many)
 }
 
 fn too_many() -> Failure {
@@ -176,6 +203,24 @@ mod tests {
         };
         assert_eq!(batch(2 * (PROPERTIES_MAX + TAGS_MAX), BATCH_ITEMS_MAX), Ok(()));
         assert_eq!(batch(UPDATE_FIELDS_MAX + 1, 1).unwrap_err().reason, Reason::BatchTooLarge);
+    }
+
+    #[test]
+    fn countless_empty_rings_and_lines_are_refused_before_they_are_made() {
+        let check =
+            |region: v1::Region| check_region(&v1::LocateRequest::from(region).encode_to_vec());
+        let polygons = |polygons| v1::PolygonRegion { polygons, ..Default::default() }.into();
+        let lines = |lines| v1::CorridorRegion { lines, ..Default::default() }.into();
+        let empty = vec![v1::Vertices::default(); INNER_FIELDS_MAX];
+        for region in [
+            polygons(vec![v1::PolygonRings::default(); INNER_FIELDS_MAX]),
+            polygons(vec![v1::PolygonRings { rings: empty.clone() }]),
+            lines(empty),
+        ] {
+            assert_eq!(check(region).unwrap_err().reason, Reason::BatchTooLarge);
+        }
+        let shortest = v1::Vertices { coordinates: vec![0.0; 4] };
+        assert_eq!(check(lines(vec![shortest; limits::SHAPE_VERTICES_MAX / 2])), Ok(()));
     }
 
     #[test]

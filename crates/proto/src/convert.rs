@@ -18,6 +18,7 @@ mod mask;
 mod query;
 mod radio;
 mod region;
+mod shape;
 mod shard;
 mod subjects;
 mod transform;
@@ -42,6 +43,7 @@ pub use query::{
     count_from_wire, duration_to_wire, list_from_wire, locate_from_wire, read_from_wire,
 };
 pub use region::{RegionSpec, region_from_wire, space_from_wire, space_to_wire};
+pub use shape::ShapeSpec;
 pub use shard::{
     epoch_from_wire, epoch_to_wire, key_from_wire, range_from_wire, range_to_wire, role_from_wire,
     role_to_wire,

@@ -63,7 +63,9 @@ pub const NEIGHBOURS_MAX: u32 = 1_000;
 /// Farthest neighbour that can be asked for, in meters: more than any two points on Earth are
 /// apart.
 pub const NEIGHBOUR_RADIUS_M_MAX: f64 = 30_000_000.0;
-/// Largest radius of a sphere as a region, in meters.
+/// Vertices of a polygon or a corridor, at most.
+pub const SHAPE_VERTICES_MAX: usize = anchorhold_geometry::shape::VERTICES_MAX;
+/// Largest radius of a sphere or a corridor, in meters.
 pub const REGION_RADIUS_M_MAX: f64 = 1_000_000.0;
 /// S2 cells listed in a statement of completeness, at most.
 pub const COMPLETENESS_CELLS_MAX: usize = 64;

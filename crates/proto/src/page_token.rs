@@ -34,7 +34,7 @@ impl QueryHash {
     pub fn of_list_anchors(account: u32, request: &ListAnchorsRequest) -> Self {
         let query = ListAnchorsRequest {
             space: request.space,
-            region: request.region,
+            region: request.region.clone(),
             filter: request.filter.clone(),
             order_by: request.order_by.clone(),
             page_size: 0,

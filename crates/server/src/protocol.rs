@@ -432,8 +432,8 @@ pub struct NearestQuery {
 
 impl ListQuery {
     pub(crate) fn listing(&self) -> Listing<'_> {
-        let Self { ref ranges, space, region, ref filter, limit, read: _ } = *self;
-        Listing { ranges, space, region, filter, limit }
+        let Self { ref ranges, space, ref region, ref filter, limit, read: _ } = *self;
+        Listing { ranges, space, region: region.as_ref(), filter, limit }
     }
 }
 

@@ -348,7 +348,7 @@ fn query_rows() -> Vec<Row> {
         ("a box without a corner", local_box(no_corner), "box"),
     ];
     for (label, region, field) in regions {
-        let criterion = Some(v1::locate_request::Criterion::Region(region));
+        let criterion = Some(v1::locate_request::Criterion::Region(region.clone()));
         let locate = v1::LocateRequest { criterion, ..Default::default() };
         rows.push(row(&format!("locate: {label}"), LOCATE, &locate, FieldInvalid, field));
         let list = v1::ListAnchorsRequest { region: Some(region), ..Default::default() };

@@ -4,7 +4,6 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use anchorhold_model::{Anchor, AnchorId, Key, KeyRange};
-use anchorhold_proto::convert::FilterSpec;
 
 use super::candidates::CandidateScan;
 use super::{Context, LIST_BYTES_MAX, Listing, NoAnswer, Sight, TimeLimit, region, size};
@@ -98,6 +97,7 @@ impl<'a> RowSource<'a> {
 /// Visits the rows of candidates. After the scan's deadline, also rows at which the visitor can stop.
 fn visit_candidates(
     mut scan: CandidateScan<'_>,
+    query: &Listing<'_>,
     visit: &mut dyn FnMut(Arc<Anchor>) -> ControlFlow<()>,
 ) -> Result<(), NoAnswer> {
     while let Some(batch) = scan.next_batch()? {
@@ -110,7 +110,7 @@ fn visit_candidates(
         }
         // One that passes is a candidate of the next batch, and must not be visited twice.
         if scan.deadline.has_passed()
-            && let Some(anchor) = scan.stopping_point()?.filter(|it| !scan.filter.passes(it))
+            && let Some(anchor) = scan.stopping_point()?.filter(|it| !query.accepts(it))
             && visit(anchor).is_break()
         {
             break;
@@ -122,16 +122,17 @@ fn visit_candidates(
 /// Visits the rows of a range that a source names, in order.
 fn visit_range(
     (rows, source): (&dyn Rows, &RowSource<'_>),
-    (mut range, filter): (KeyRange, &FilterSpec),
+    (mut range, query): (KeyRange, &Listing<'_>),
     deadline: &dyn TimeLimit,
     visit: &mut dyn FnMut(Arc<Anchor>) -> ControlFlow<()>,
 ) -> Result<(), NoAnswer> {
+    let filter = query.filter;
     let index = match source {
         RowSource::All => return Ok(rows.scan_anchors(range, visit)?),
         RowSource::Summaries(summaries, prefilter) => {
             let (summaries, ranges) = (Some(&**summaries), [range].into());
             let scan = CandidateScan { rows, summaries, filter, prefilter, ranges, deadline };
-            return visit_candidates(scan, visit);
+            return visit_candidates(scan, query, visit);
         }
         RowSource::Postings(index) => index,
     };
@@ -157,7 +158,7 @@ fn scan(
     let stop_by = deadline.three_quarters();
     for range in query.ranges {
         let mut next = None;
-        let keys = (range.intersect(&owned), query.filter);
+        let keys = (range.intersect(&owned), query);
         visit_range(source, keys, &*stop_by, &mut |anchor| {
             // A page token tells where the scan has stopped, so that is never at a hidden anchor.
             if !query.filter.sees(&anchor) {

@@ -34,7 +34,7 @@ pub(super) fn pick(
     sight: &mut Sight,
 ) -> Result<Option<Listed>, NoAnswer> {
     let Some(region) = query.region else { return Ok(None) };
-    let Some(mut ids) = candidates(request_projections, index, query, &region)? else {
+    let Some(mut ids) = candidates(request_projections, index, query, region)? else {
         return Ok(None);
     };
     ids.sort_unstable();
@@ -114,7 +114,8 @@ fn bounding_cylinder(region: &RegionSpec) -> Option<(Ecef, HorizontalSpec)> {
         }
         RegionSpec::GeoRectangle { .. }
         | RegionSpec::Sphere { .. }
-        | RegionSpec::LocalBox { .. } => None,
+        | RegionSpec::LocalBox { .. }
+        | RegionSpec::Shape(_) => None,
     }
 }
 

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use anchorhold_geometry::geo_point::{HEIGHT_M_MAX, HEIGHT_M_MIN};
+use anchorhold_geometry::shape::{Outline, Shape, Surface, Vertex};
 use anchorhold_geometry::{GeoPoint, Meters, Orientation};
 use anchorhold_model::anchor::COORDINATE_M_MAX;
 use anchorhold_model::{
     AccountNumber, Anchor, AnchorId, FeatureMap, Link, LocalPosition, Pose, RequestId,
     SPACE_NUMBER_MAX, Space, Timestamp, Viewer,
 };
-use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, Place, RegionSpec, Scope};
+use anchorhold_proto::convert::{FilterSpec, HorizontalSpec, Place, RegionSpec, Scope, ShapeSpec};
 use anchorhold_proto::limits::{
     ACCURACY_M_MAX, CREATOR_BYTES_MAX, PROPERTIES_MAX, PROPERTY_KEY_BYTES_MAX, REGION_RADIUS_M_MAX,
     TAG_BYTES_MAX, TAGS_MAX, TIME_MS_MAX,
@@ -254,7 +255,51 @@ impl Draw {
         HorizontalSpec { height_m_min, height_m_max, radius_m, anchor_accuracy_m_max }
     }
 
+    /// Where anchors are, so that they lie on vertices and edges. Some longitudes are beyond 180.
+    fn vertices(&mut self, space: Space, count: usize) -> Vec<Vertex> {
+        let mut vertices = Vec::from_iter((0..count).map(|_| match self.pose(space) {
+            Pose::Geo { point, .. } => [point.longitude_deg(), point.latitude_deg()],
+            Pose::Local { position, .. } => [0, 1].map(|axis| position.xyz_m()[axis]),
+        }));
+        if space == Space::Earth && self.one_in(2) {
+            vertices.iter_mut().for_each(|vertex| vertex[0] = vertex[0].rem_euclid(360.0));
+        }
+        vertices
+    }
+
+    /// A ring, and sometimes a hole that is the same ring at half its size.
+    fn polygon(&mut self, space: Space) -> Vec<Vec<Vertex>> {
+        let count = self.pick(&[3, 4, 5]);
+        let ring = self.vertices(space, count);
+        let center = [0, 1].map(|axis| ring.iter().map(|it| it[axis]).sum::<f64>() / count as f64);
+        let hole = ring.iter().map(|it| [0, 1].map(|axis| f64::midpoint(it[axis], center[axis])));
+        let hole = self.one_in(2).then(|| hole.collect());
+        [ring].into_iter().chain(hole).collect()
+    }
+
+    fn shape(&mut self, space: Space) -> RegionSpec {
+        let surface = if space == Space::Earth { Surface::Earth } else { Surface::Plane };
+        let (is_corridor, parts) = (self.one_in(2), 0..self.pick(&[1, 1, 2]));
+        let shape = loop {
+            let outline = if is_corridor {
+                let lines = parts.clone().map(|_| self.vertices(space, 3)).collect();
+                Outline::Corridor { lines, radius_m: self.radius_m() }
+            } else {
+                Outline::Polygons(parts.clone().map(|_| self.polygon(space)).collect())
+            };
+            if let Ok(shape) = Shape::new(surface, outline) {
+                break Arc::new(shape);
+            }
+        };
+        let extent = self.extent(0.0);
+        let heights_m = [extent.height_m_min, extent.height_m_max];
+        RegionSpec::Shape(ShapeSpec { space, shape, heights_m })
+    }
+
     pub(super) fn region(&mut self, space: Space) -> RegionSpec {
+        if self.one_in(2) {
+            return self.shape(space);
+        }
         let (radius_m, shape) = (self.radius_m(), self.random.random_range(0..3));
         let (radius, extent) = (Meters::new(radius_m).unwrap(), self.extent(radius_m));
         let (point, position) = (self.point(), self.position());

@@ -91,7 +91,7 @@ impl Case {
         let (filter, account) = (&self.draw.filter(self.world.now()), self.draw.account());
         let space = self.draw.one_in(2).then(|| self.draw.space());
         let region = space.filter(|_| self.draw.one_in(2)).map(|space| self.draw.region(space));
-        let keys = KeyRange::of_account(account);
+        let (keys, region) = (KeyRange::of_account(account), region.as_ref());
         let mut ranges = vec![space.map_or(keys, |space| KeyRange::of_space(account, space))];
         if let (true, Some(one), Some(other)) =
             (self.draw.one_in(3), self.some_id(), self.some_id())

@@ -228,7 +228,7 @@ pub fn list_from_wire(
     let query = QueryHash::of_list_anchors(account, &request);
     let space = request.space.map(space_from_wire).transpose().within("space")?;
     let region = request.region.map(region_from_wire).transpose().within("region")?;
-    if let (Some(space), Some(region)) = (space, region)
+    if let (Some(space), Some(region)) = (space, &region)
         && space != region.space()
     {
         return Err(FieldError::invalid("region", "must lie in `space`"));
@@ -269,7 +269,8 @@ pub fn count_from_wire(
     let list = v1::ListAnchorsRequest { space, region, filter, read, ..Default::default() };
     let mut list = list_from_wire(account, list)?;
     if tile_zoom.is_some() {
-        let space = list.space.replace(Space::Earth).or(list.region.map(|it| it.space()));
+        let space =
+            list.space.replace(Space::Earth).or(list.region.as_ref().map(RegionSpec::space));
         if space.is_some_and(|space| space != Space::Earth) {
             return Err(FieldError::invalid("tile_zoom", "a local space has no tiles"));
         }

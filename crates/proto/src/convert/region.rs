@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::anchor::{geo_point, local_position, space_number};
 use super::horizontal::{HorizontalSpec, horizontal_from_wire};
 use super::query::Place;
+use super::shape::ShapeSpec;
 use crate::field::Within;
 use crate::limits::REGION_RADIUS_M_MAX;
 use crate::{FieldError, v1};
 
 /// A part of a space, checked.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RegionSpec {
     /// Everything within a straight-line distance of a place.
     Sphere {
@@ -51,6 +52,8 @@ pub enum RegionSpec {
         /// The radius and the heights.
         extent: HorizontalSpec,
     },
+    /// A polygon or a corridor. Nodes before format 10 cannot decode it.
+    Shape(ShapeSpec),
 }
 
 impl RegionSpec {
@@ -60,15 +63,16 @@ impl RegionSpec {
             Self::Sphere { center, .. } | Self::Cylinder { center, .. } => center.space(),
             Self::GeoRectangle { .. } => Space::Earth,
             Self::LocalBox { space, .. } => Space::Local(*space),
+            Self::Shape(shape) => shape.space,
         }
     }
 
-    /// A sphere around the region, its radius in meters; `None` for rectangles and cylinders, which
+    /// A sphere around the region, its radius in meters; `None` for those that may
     /// have no end above and below.
     pub fn bounding_sphere(&self) -> Option<(Ecef, f64)> {
         match self {
             Self::Sphere { center, radius } => Some((center.position(), radius.get())),
-            Self::GeoRectangle { .. } | Self::Cylinder { .. } => None,
+            Self::GeoRectangle { .. } | Self::Cylinder { .. } | Self::Shape(_) => None,
             Self::LocalBox { min, max, .. } => {
                 let (min, max) = (min.xyz_m(), max.xyz_m());
                 let center: [f64; 3] =
@@ -90,7 +94,7 @@ impl RegionSpec {
         match self {
             Self::Sphere { center, .. } => Some(pose.position().distance_m(center.position())),
             Self::Cylinder { center, .. } => Some(pose.projection().distance_m(center.position())),
-            Self::GeoRectangle { .. } | Self::LocalBox { .. } => None,
+            Self::GeoRectangle { .. } | Self::LocalBox { .. } | Self::Shape(_) => None,
         }
     }
 
@@ -100,6 +104,7 @@ impl RegionSpec {
             return false;
         }
         match (self, pose) {
+            (Self::Shape(shape), _) => shape.contains(pose),
             (Self::Sphere { center, radius }, _) => {
                 center.position().distance_m(pose.position()) <= radius.get()
             }
@@ -147,7 +152,8 @@ impl RegionSpec {
 pub fn region_from_wire(region: v1::Region) -> Result<RegionSpec, FieldError> {
     match region.shape {
         None => {
-            let problem = "must be set, one of `sphere`, `geo_rectangle`, `local_box`";
+            let problem =
+                "must be set, one of `sphere`, `geo_rectangle`, `local_box`, `polygon`, `corridor`";
             Err(FieldError::invalid("", problem))
         }
         Some(v1::region::Shape::Sphere(sphere)) => sphere_from_wire(sphere).within("sphere"),
@@ -157,13 +163,23 @@ pub fn region_from_wire(region: v1::Region) -> Result<RegionSpec, FieldError> {
         Some(v1::region::Shape::LocalBox(local_box)) => {
             box_from_wire(local_box).within("local_box")
         }
+        Some(v1::region::Shape::Polygon(polygon)) => {
+            ShapeSpec::of_polygon(polygon).map(RegionSpec::Shape).within("polygon")
+        }
+        Some(v1::region::Shape::Corridor(corridor)) => {
+            ShapeSpec::of_corridor(corridor).map(RegionSpec::Shape).within("corridor")
+        }
     }
 }
 
-fn sphere_from_wire(sphere: v1::Sphere) -> Result<RegionSpec, FieldError> {
-    let radius = Meters::new(sphere.radius_m)
+pub(super) fn region_radius(radius_m: f64) -> Result<Meters, FieldError> {
+    Meters::new(radius_m)
         .filter(|radius| 0.0 < radius.get() && radius.get() <= REGION_RADIUS_M_MAX)
-        .ok_or_else(|| FieldError::invalid("radius_m", "must be in (0, 1,000,000] meters"))?;
+        .ok_or_else(|| FieldError::invalid("radius_m", "must be in (0, 1,000,000] meters"))
+}
+
+fn sphere_from_wire(sphere: v1::Sphere) -> Result<RegionSpec, FieldError> {
+    let radius = region_radius(sphere.radius_m)?;
     let center = match sphere.center {
         None => return Err(FieldError::missing("center")),
         Some(v1::sphere::Center::Geo(point)) => Place::of_geo(point).within("geo")?,

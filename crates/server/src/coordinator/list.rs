@@ -111,8 +111,11 @@ pub(super) fn ranges_of_region(account: AccountNumber, region: &RegionSpec) -> V
                 |rect| cover::cover_rect(account, &rect),
             )
         }
-        RegionSpec::LocalBox { space, .. } => {
-            vec![KeyRange::of_space(account, Space::Local(*space))]
+        RegionSpec::Shape(spec) if spec.space == Space::Earth => {
+            cover::cover_shape(account, &spec.shape)
+        }
+        RegionSpec::LocalBox { .. } | RegionSpec::Shape(_) => {
+            vec![KeyRange::of_space(account, region.space())]
         }
     }
 }
@@ -256,8 +259,8 @@ pub(super) fn wave<'a, R: ShardRead + Send + 'a>(
         let end = shard.range.end;
         unasked = end.map_or_else(Vec::new, |end| from(&unasked, end));
         answers.push_back(Box::pin(async move {
-            let PageQuery { space, region, limit, .. } = *query;
-            let filter = query.filter.clone();
+            let PageQuery { space, limit, .. } = *query;
+            let (region, filter) = (query.region.clone(), query.filter.clone());
             let list =
                 move |read| request(ListQuery { ranges, space, region, filter, limit, read });
             (end, router.ask(&shard, list).await)

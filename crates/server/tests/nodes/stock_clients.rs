@@ -89,7 +89,7 @@ async fn large_responses_fit_a_stock_client_and_say_how_to_get_the_rest() {
     };
     let earth = v1::Region { shape: Some(v1::region::Shape::GeoRectangle(earth)) };
     for limit in [1_000, 999] {
-        let request = bounded(v1::LocateRequest { limit, ..earth.into() }, 256 << 10);
+        let request = bounded(v1::LocateRequest { limit, ..earth.clone().into() }, 256 << 10);
         let reply = locates.locate(request).await.unwrap().into_inner();
         assert!(reply.encoded_len() <= 256 << 10 && !reply.anchors.is_empty());
         let found = reply.anchors.into_iter().map(|located| located.anchor.unwrap().id);

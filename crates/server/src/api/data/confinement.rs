@@ -15,6 +15,7 @@ use anchorhold_proto::limits::CREATOR_BYTES_MAX;
 use anchorhold_proto::{Failure, Reason};
 
 use super::anchor::lost;
+use crate::api::admin::require_finalized;
 use crate::api::middleware::Call;
 use crate::coordinator::failure::{outside_scope, refused};
 
@@ -146,12 +147,16 @@ pub(super) fn check_stored(call: &Call, stored: &Anchor, write: &Write) -> Resul
     Ok(())
 }
 
-/// Refuses a listing of another space, or of a sphere that does not reach the scope.
+/// Refuses a listing of another space, or of a sphere that does not reach the scope. Also refuses a
+/// polygon or a corridor while a peer may be unable to decode it.
 pub(super) fn check_region(
     call: &Call,
     space: Option<Space>,
     region: Option<&RegionSpec>,
 ) -> Result<(), Failure> {
+    if let Some(RegionSpec::Shape(_)) = region {
+        require_finalized(&call.core, FORMAT_10, "A polygon or a corridor")?;
+    }
     let Some(scope) = call.caller.scope() else { return Ok(()) };
     let reaches = match region {
         Some(RegionSpec::Sphere { center, radius }) => gap_m(&scope, center) <= radius.get(),

@@ -214,7 +214,7 @@ async fn by_region(
     let query = PageQuery {
         account,
         space: Some(region.space()),
-        region: Some(region),
+        region: Some(region.clone()),
         filter: spec.filter,
         after: None,
         // One more than asked for tells whether there are more.

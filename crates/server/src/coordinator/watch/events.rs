@@ -47,7 +47,7 @@ pub(super) struct HeldPage {
 
 fn is_watched(scope: &PageQuery, anchor: &Anchor) -> bool {
     scope.space.is_none_or(|space| space == anchor.pose.space())
-        && scope.region.is_none_or(|region| region.holds(anchor))
+        && scope.region.as_ref().is_none_or(|region| region.holds(anchor))
         && scope.filter.passes(anchor)
 }
 

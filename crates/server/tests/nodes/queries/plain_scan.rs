@@ -182,10 +182,11 @@ impl Model {
             }
         };
         let region = region(random, credential == 2);
-        let checked = region.map(|it| region_from_wire(it).unwrap());
+        let checked = region.clone().map(|it| region_from_wire(it).unwrap());
         let rows = self.rows.iter().filter(|it| holds(it) && sees(credential, it));
         let rows = Vec::from_iter(
-            rows.filter(|it| checked.is_none_or(|region| region.contains(&pose(it)))).cloned(),
+            rows.filter(|it| checked.as_ref().is_none_or(|region| region.contains(&pose(it))))
+                .cloned(),
         );
         let orders = ["", "create_time", "create_time desc", "update_time", "update_time desc"];
         let order_by = (*orders.choose(random).unwrap()).to_owned();
@@ -223,7 +224,7 @@ impl Model {
         let v1::ListAnchorsRequest { region, filter, .. } = case.listing.clone();
         let group_by = *["", "", "", "creator", "properties.a b"].choose(&mut self.random).unwrap();
         let is_local =
-            region.is_some_and(|it| region_from_wire(it).unwrap().space() != Space::Earth);
+            region.clone().is_some_and(|it| region_from_wire(it).unwrap().space() != Space::Earth);
         let tile_zoom = Some(self.random.random_range(0..36))
             .filter(|it| *it <= 24 && group_by.is_empty() && !is_local);
         let mut expected: BTreeMap<String, Vec<(f64, f64)>> = BTreeMap::new();
