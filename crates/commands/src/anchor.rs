@@ -45,7 +45,7 @@ enum AnchorCommand {
     ///
     /// The given tags replace all existing tags. Properties are set or removed individually.
     Update(Box<UpdateArgs>),
-    /// Create an anchor, or update one with --id
+    /// Create an anchor, update one with --id, or do either with --upsert
     Put(Box<PutArgs>),
     /// Show anchors by id
     Get {

@@ -66,6 +66,19 @@ namespace Anchorhold
             return Present((await CallAsync(Methods.UpdateAnchor, request, cancel).ConfigureAwait(false)).Anchor);
         }
 
+        /// <summary>
+        /// Updates the anchor that has this one's alias as <see cref="UpdateAnchorAsync"/> does, or creates it if none has. The anchor
+        /// needs a pose, and has no id. It needs a finalized cluster. For many anchors, call <see cref="Methods.BatchUpdateAnchors"/>.
+        /// </summary>
+        public async Task<(Anchor Anchor, bool Created)> UpsertAnchorAsync(
+            Anchor anchor, IEnumerable<string>? paths = null, string? requestId = null, CancellationToken cancel = default)
+        {
+            var mask = paths == null ? null : new FieldMask { Paths = paths.ToList() };
+            var request = new UpdateAnchorRequest { Anchor = anchor, UpdateMask = mask, AllowMissing = true, RequestId = requestId ?? "" };
+            var response = await CallAsync(Methods.UpdateAnchor, request, cancel).ConfigureAwait(false);
+            return (Present(response.Anchor), response.Created == true);
+        }
+
         /// <summary>Deletes an anchor; with an etag, only if it has not changed since.</summary>
         public Task DeleteAnchorAsync(string id, string? etag = null, string? requestId = null, CancellationToken cancel = default) =>
             CallAsync(Methods.DeleteAnchor, new DeleteAnchorRequest { Id = id, Etag = etag ?? "", RequestId = requestId ?? "" }, cancel);

@@ -58,6 +58,16 @@ export class Client {
     return anchorOf(await this.call("UpdateAnchor", request, options));
   }
 
+  /**
+   * Updates the anchor that has `anchor.alias` as `updateAnchor` does, or creates `anchor` if none has. `anchor` needs a pose,
+   * and has no id. It needs a finalized cluster. For many anchors, call `BatchUpdateAnchors`.
+   */
+  async upsertAnchor(anchor: Init<Anchor>, paths?: string[], options: WriteOptions = {}): Promise<{ anchor: Anchor; created: boolean }> {
+    const request = { anchor, updateMask: paths && { paths }, allowMissing: true, requestId: options.requestId };
+    const response = await this.call("UpdateAnchor", request, options);
+    return { anchor: anchorOf(response), created: response.created === true };
+  }
+
   async deleteAnchor(id: string, options: WriteOptions & { etag?: string } = {}): Promise<void> {
     await this.call("DeleteAnchor", { id, etag: options.etag, requestId: options.requestId }, options);
   }

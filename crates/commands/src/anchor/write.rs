@@ -16,6 +16,7 @@ use super::record::Mapping;
 use crate::context::Context;
 use crate::context::duration::Moment;
 use crate::context::exit::{Exit, Failure};
+use crate::context::output::tell;
 
 #[derive(Args, Debug)]
 pub(super) struct CreateArgs {
@@ -62,6 +63,9 @@ pub(super) struct PutArgs {
     /// With --id: update only if the anchor still has this etag
     #[arg(long, requires = "id")]
     etag: Option<String>,
+    /// If an anchor has the --alias already, update its given fields as with --id
+    #[arg(long, requires = "alias", conflicts_with = "id")]
+    upsert: bool,
     #[command(flatten)]
     create: CreateArgs,
 }
@@ -170,6 +174,9 @@ pub(super) async fn update(context: &Context, args: UpdateArgs) -> anyhow::Resul
 /// # Errors
 /// If the flags describe no anchor, or as the cluster says.
 pub(super) async fn put(context: &Context, args: PutArgs) -> anyhow::Result<v1::Anchor> {
+    if args.upsert {
+        return upsert(context, args.create).await;
+    }
     let Some(id) = args.id else { return create(context, args.create).await };
     let fields = args.create.fields;
     let mut given = fields.anchor(None, true)?;
@@ -181,6 +188,19 @@ pub(super) async fn put(context: &Context, args: PutArgs) -> anyhow::Result<v1::
     let anchor = v1::Anchor { id, ..fields.completed(given, &current, args.etag)? };
     // No mask: everything that is set changes.
     fields.send(&client, anchor, None).await
+}
+
+async fn upsert(context: &Context, args: CreateArgs) -> anyhow::Result<v1::Anchor> {
+    let (fields, alias) = (args.fields, args.alias.unwrap_or_default());
+    let anchor = v1::Anchor { alias, ..fields.anchor(args.creator, false)? };
+    let request = v1::UpdateAnchorRequest {
+        update_mask: Some(FieldMask { paths: fields.upsert_paths(&anchor) }),
+        request_id: fields.request_id.unwrap_or_default(),
+        ..v1::UpdateAnchorRequest::upsert(anchor)
+    };
+    let reply = context.client().await?.update_anchor(request).await?;
+    tell(if reply.created() { "Created the anchor." } else { "Updated the anchor." });
+    reply.anchor.context("an earlier try has written the anchor, and it is gone since")
 }
 
 async fn read(client: &Client, id: &str) -> anyhow::Result<v1::Anchor> {
@@ -239,6 +259,32 @@ impl FieldArgs {
 
     fn changes_pose(&self) -> bool {
         self.is_placed() || self.height.is_some() || self.orientation.is_some()
+    }
+
+    /// The update mask of an upsert, which names exactly the given values.
+    fn upsert_paths(&self, given: &v1::Anchor) -> Vec<String> {
+        let (is_geo, is_turned) = (self.lat.is_some(), self.orientation.is_some());
+        let fields = [
+            ("pose.geo.latitude_deg", is_geo),
+            ("pose.geo.longitude_deg", is_geo),
+            ("pose.geo.height_m", self.height.is_some()),
+            ("pose.geo.orientation", is_geo && is_turned),
+            ("pose.local.space", !is_geo),
+            ("pose.local.x_m", !is_geo),
+            ("pose.local.y_m", !is_geo),
+            ("pose.local.z_m", !is_geo),
+            ("pose.local.orientation", !is_geo && is_turned),
+            ("accuracy.horizontal_m", self.horizontal_accuracy.is_some()),
+            ("accuracy.vertical_m", self.vertical_accuracy.is_some()),
+            ("tags", !given.tags.is_empty()),
+            ("expire_time", given.expire_time.is_some()),
+            ("quality", given.quality.is_some()),
+            ("audience", !given.audience.is_empty()),
+            ("creator", !given.creator.is_empty()),
+        ];
+        let fields = fields.into_iter().filter(|(_, is_given)| *is_given);
+        let properties = given.properties.keys().map(|name| property_path(name));
+        fields.map(|(path, _)| path.to_owned()).chain(properties).collect()
     }
 
     /// The anchor that the flags describe, checked as a row of a file is. A row needs a position, so

@@ -107,7 +107,7 @@ const SHARD_ROWS: u64 = 100_000;
 /// Shards made without being asked for, at most.
 const SHARDS_MAX: u64 = 64;
 /// How long one batch may be retried: through elections and a busy disk.
-const BATCH_DEADLINE: Duration = Duration::from_secs(60);
+pub(super) const BATCH_DEADLINE: Duration = Duration::from_secs(60);
 /// How long a connection may be silent. What asks whether the node is still there waits behind all that was
 /// sent before: a megabyte, which takes so long at 1 Mbit/s.
 const KEEPALIVE: Duration = Duration::from_secs(8);

@@ -5,9 +5,10 @@
 //! that was made after the export.
 //!
 //! Not here: what a row changes (`anchorhold_files::Coverage`), creating the missing anchors (`send`),
-//! warnings about similar names (`remarks`).
+//! warnings about similar names (`remarks`), sending the updates (`writes`).
 
 mod remarks;
+mod writes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use anchorhold_model::AnchorId;
 use anchorhold_model::cover::DRIFT_M_MAX;
 use anchorhold_proto::convert::{AnchorDraft, alias_ref};
 use anyhow::{Context as _, bail};
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -66,7 +67,7 @@ struct Row {
     coverage: Coverage,
 }
 
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 enum Outcome {
     Missing,
     Updated,
@@ -75,6 +76,17 @@ enum Outcome {
     Outdated,
     Deleted,
     Bad(String),
+}
+
+/// What the comparison of a row with its anchor has found.
+enum Verdict {
+    Settled(Outcome),
+    Differs {
+        /// `None` if only the feature map differs.
+        request: Option<Box<v1::UpdateAnchorRequest>>,
+        /// The anchor's id, if it needs the row's feature map.
+        map_of: Option<String>,
+    },
 }
 
 impl Row {
@@ -149,13 +161,9 @@ impl Updater<'_> {
                     );
                 }
             }
-            let settled = rows.iter().zip(stored).map(|(row, it)| self.settle(row, it, writes));
-            let settled: Vec<_> = settled.collect();
-            let outcomes: Vec<_> =
-                stream::iter(settled).buffered(self.parallel.max(1)).collect().await;
+            let outcomes = self.settle(&rows, stored, writes).await?;
             let mut missing = Vec::new();
             for (row, outcome) in rows.iter().zip(outcomes) {
-                let outcome = outcome.with_context(|| format!("line {}", row.line))?;
                 if outcome == Outcome::Missing {
                     missing.push(row);
                 } else {
@@ -216,64 +224,105 @@ impl Updater<'_> {
         Ok(())
     }
 
+    /// The outcome of each row. Rows whose anchors others change meanwhile are compared again.
     async fn settle(
         &self,
-        row: &Row,
-        mut stored: Option<v1::Anchor>,
+        rows: &[Row],
+        stored: Vec<Option<v1::Anchor>>,
         writes: bool,
-    ) -> anyhow::Result<Outcome> {
+    ) -> anyhow::Result<Vec<Outcome>> {
+        let mut outcomes = vec![Outcome::Updated; rows.len()];
+        let mut open: Vec<_> = stored.into_iter().enumerate().collect();
+        for _ in 0..TRIES_MAX {
+            let (mut sent, mut requests, mut maps) = (Vec::new(), Vec::new(), Vec::new());
+            for (at, old) in open {
+                match self.compare(&rows[at], old)? {
+                    Verdict::Settled(outcome) => outcomes[at] = outcome,
+                    Verdict::Differs { .. } if !writes => {}
+                    Verdict::Differs { request: Some(request), map_of } => {
+                        sent.push((at, map_of));
+                        requests.push(*request);
+                    }
+                    Verdict::Differs { request: None, map_of } => {
+                        maps.extend(map_of.map(|id| (&rows[at], id)));
+                    }
+                }
+            }
+            let mut again = Vec::new();
+            let errors = writes::update_all(self.client, requests, self.parallel).await?;
+            for ((at, map_of), error) in sent.into_iter().zip(errors) {
+                match error {
+                    None => maps.extend(map_of.map(|id| (&rows[at], id))),
+                    Some(error)
+                        if matches!(
+                            error.reason(),
+                            Some(Reason::EtagMismatch | Reason::AnchorNotFound)
+                        ) =>
+                    {
+                        again.push(at)
+                    }
+                    Some(error) => return Err(error).context(format!("line {}", rows[at].line)),
+                }
+            }
+            let maps: Vec<_> = maps.into_iter().map(|(row, id)| self.set_map(row, id)).collect();
+            stream::iter(maps).buffered(self.parallel.max(1)).try_collect::<()>().await?;
+            if again.is_empty() {
+                return Ok(outcomes);
+            }
+            let names = again.iter().map(|at| alias_ref(&rows[*at].anchor.alias)).collect();
+            open = again.into_iter().zip(get(self.client, names).await?).collect();
+        }
+        bail!(
+            "line {}: others keep changing the anchor",
+            open.first().map_or(0, |(at, _)| rows[*at].line)
+        )
+    }
+
+    fn compare(&self, row: &Row, stored: Option<v1::Anchor>) -> anyhow::Result<Verdict> {
+        let settled = |outcome| Ok(Verdict::Settled(outcome));
         let now = i64::try_from(UNIX_EPOCH.elapsed()?.as_secs())?;
         if row.anchor.expire_time.is_some_and(|at| at.seconds <= now) {
-            return Ok(Outcome::Expired);
+            return settled(Outcome::Expired);
         }
-        let map = self.source.maps.as_ref().zip(row.anchor.feature_map.as_ref());
+        let Some(old) = stored else { return settled(Outcome::Missing) };
+        let new = row.coverage.merge(&row.anchor, &old, &self.source.options.mapping);
+        let content = |map: &v1::FeatureMapSummary| (map.format.clone(), map.sha256.clone());
+        let map = row.anchor.feature_map.as_ref().filter(|_| self.source.maps.is_some());
+        let map = map.filter(|map| old.feature_map.as_ref().map(content) != Some(content(map)));
         let exported = row.coverage.exported().filter(|_| !self.overwrites);
-        for _ in 0..TRIES_MAX {
-            let Some(old) = stored else { return Ok(Outcome::Missing) };
-            let new = row.coverage.merge(&row.anchor, &old, &self.source.options.mapping);
-            let content = |map: &v1::FeatureMapSummary| (map.format.clone(), map.sha256.clone());
-            let map =
-                map.filter(|(_, map)| old.feature_map.as_ref().map(content) != Some(content(map)));
-            let differs = match differs(&old, &new) {
-                // Also with an outdated etag: this file may have been imported before.
-                Ok(false) if map.is_none() => return Ok(Outcome::Unchanged),
-                _ if exported.is_some_and(|it| it.is_outdated_by(&old)) => {
-                    return Ok(Outcome::Outdated);
-                }
-                Ok(differs) => differs,
-                Err(problem) => return Ok(Outcome::Bad(problem)),
-            };
-            if new.audience.is_empty() && !old.audience.is_empty() && !self.makes_public {
-                return Ok(Outcome::Bad(format!(
-                    "the empty audience would make {} public; give --make-public, or keep the \
-                     stored audiences with --column audience=",
-                    in_quotes(&old.alias)
-                )));
+        let differs = match differs(&old, &new) {
+            // Also with an outdated etag: this file may have been imported before.
+            Ok(false) if map.is_none() => return settled(Outcome::Unchanged),
+            _ if exported.is_some_and(|it| it.is_outdated_by(&old)) => {
+                return settled(Outcome::Outdated);
             }
-            let mut paths = vec!["*".to_owned()];
-            paths.extend((new.audience != old.audience).then(|| "audience".to_owned()));
-            let update_mask = Some(prost_types::FieldMask { paths });
-            let request =
-                v1::UpdateAnchorRequest { anchor: Some(new), update_mask, ..Default::default() };
-            if writes
-                && differs
-                && let Err(error) = self.client.update_anchor(request).await
-            {
-                if !matches!(error.reason(), Some(Reason::EtagMismatch | Reason::AnchorNotFound)) {
-                    return Err(error.into());
-                }
-                stored = self.stored(std::slice::from_ref(row)).await?.pop().flatten();
-                continue;
-            }
-            if let Some((directory, map)) = map.filter(|_| writes) {
-                let feature_map = Some(directory.read(map)?);
-                let request =
-                    v1::SetFeatureMapRequest { id: old.id, feature_map, ..Default::default() };
-                self.client.set_feature_map(request).await?;
-            }
-            return Ok(Outcome::Updated);
+            Ok(differs) => differs,
+            Err(problem) => return settled(Outcome::Bad(problem)),
+        };
+        if new.audience.is_empty() && !old.audience.is_empty() && !self.makes_public {
+            return settled(Outcome::Bad(format!(
+                "the empty audience would make {} public; give --make-public, or keep the \
+                 stored audiences with --column audience=",
+                in_quotes(&old.alias)
+            )));
         }
-        bail!("others keep changing the anchor")
+        let mut paths = vec!["*".to_owned()];
+        paths.extend((new.audience != old.audience).then(|| "audience".to_owned()));
+        let update_mask = Some(prost_types::FieldMask { paths });
+        let request =
+            differs.then(|| Box::new(v1::UpdateAnchorRequest { update_mask, ..new.into() }));
+        Ok(Verdict::Differs { request, map_of: map.map(|_| old.id) })
+    }
+
+    async fn set_map(&self, row: &Row, id: String) -> anyhow::Result<()> {
+        let Some((directory, map)) = self.source.maps.as_ref().zip(row.anchor.feature_map.as_ref())
+        else {
+            return Ok(());
+        };
+        let line = || format!("line {}", row.line);
+        let feature_map = Some(directory.read(map).with_context(line)?);
+        let request = v1::SetFeatureMapRequest { id, feature_map, ..Default::default() };
+        self.client.set_feature_map(request).await.map(drop).with_context(line)
     }
 }
 

@@ -70,6 +70,10 @@ const ANCHOR_METHODS: &[Row] = &[
         let anchor = v1::Anchor { id: id.to_owned(), quality: Some(0.5), ..Default::default() };
         bytes::<v1::UpdateAnchorRequest>(anchor)
     }),
+    ("BatchUpdateAnchors", Role(Contributor), ById, |id| {
+        let anchor = v1::Anchor { id: id.to_owned(), quality: Some(0.5), ..Default::default() };
+        bytes::<v1::BatchUpdateAnchorsRequest>(vec![v1::UpdateAnchorRequest::from(anchor)])
+    }),
     ("DeleteAnchor", Role(Owner), ById, |id| bytes::<v1::DeleteAnchorRequest>(id)),
     ("BatchDeleteAnchors", Role(Owner), ById, |id| {
         bytes::<v1::BatchDeleteAnchorsRequest>(vec![id.to_owned()])

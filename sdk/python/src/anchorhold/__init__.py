@@ -66,6 +66,7 @@ from anchorhold._types import (
     Token,
     by_alias,
 )
+from anchorhold._updates import AnchorUpdate, Upserted
 from anchorhold._watch import Event, Watch
 
 __version__ = "0.9.0"
@@ -79,6 +80,7 @@ __all__ = [
     "AnchorNotFound",
     "AnchorPage",
     "AnchorRef",
+    "AnchorUpdate",
     "AnchorholdError",
     "AsyncClient",
     "AsyncResolver",
@@ -140,6 +142,7 @@ __all__ = [
     "Transform",
     "Unauthenticated",
     "Unavailable",
+    "Upserted",
     "Watch",
     "by_alias",
     "landmark_map",

@@ -1,7 +1,6 @@
 """The client's methods that create, read, change and delete anchors and their feature maps."""
 
-import warnings
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import TypeAlias
@@ -12,7 +11,6 @@ from anchorhold._calls import Calls
 from anchorhold._errors import AnchorholdError, AnchorNotFound, make_error
 from anchorhold._transport import Call
 from anchorhold._types import (
-    UNSET_ORIENTATION,
     Accuracy,
     Anchor,
     AnchorRef,
@@ -21,6 +19,7 @@ from anchorhold._types import (
     NewAnchor,
     Pose,
 )
+from anchorhold._updates import AnchorUpdate, Upserted, update_request, upsert_request
 from anchorhold._wire import Keep
 from anchorhold.v1 import anchor_pb2
 from anchorhold.v1 import anchor_service_pb2 as pb
@@ -140,37 +139,84 @@ class AnchorCalls:
     ) -> Anchor:
         """Replaces the fields that are passed; `None` clears one.
 
-        `position` moves the anchor and keeps its orientation, which a hosted anchor needs.
+        A `pose` without an orientation keeps the stored one, and so does any `position`.
         `merge_properties` sets single properties, and removes those whose value is `None`. With an
         `etag`, the call raises `EtagMismatch` if the anchor has changed since.
         """
-        if position is not None and not isinstance(pose, Keep):
-            raise ValueError("pass pose or position, not both")
-        change, paths = _wire.update(
-            position or pose,
-            tags,
-            properties,
-            merge_properties,
-            accuracy,
-            quality,
-            expire_time,
-            audience,
-            links,
+        update = AnchorUpdate(
+            anchor,
+            pose=pose,
+            position=position,
+            tags=tags,
+            properties=properties,
+            merge_properties=merge_properties,
+            accuracy=accuracy,
+            quality=quality,
+            expire_time=expire_time,
+            audience=audience,
+            links=links,
+            etag=etag,
         )
-        if position is not None:
-            paths[:1] = _wire.position_paths(position)
-        change.id, change.etag = _wire.anchor_id(anchor), _check.etag(etag)
-        request = pb.UpdateAnchorRequest(
-            anchor=change, update_mask={"paths": paths}, request_id=_check.request_id(request_id)
-        )
-        updated = _written(
-            self._calls.write("AnchorService/UpdateAnchor", request, pb.UpdateAnchorResponse).anchor
-        )
-        is_turned_back = not isinstance(pose, Keep) and pose.orientation is UNSET_ORIENTATION
-        if is_turned_back and updated.feature_map:
-            problem = "a pose without an orientation has reset that of an anchor with a map"
-            warnings.warn(f"{problem}: pass position= to keep it", stacklevel=2)
-        return updated
+        return _written(self._update(update_request(update), request_id).anchor)
+
+    def update_anchors(
+        self, updates: Iterable[AnchorUpdate], *, request_id: RequestId = None
+    ) -> list[Anchor]:
+        """Updates any number of anchors, 1,000 a request. Raises `BatchError` if only some fail.
+
+        Like upserts, it needs a finalized cluster.
+        """
+        requests = [update_request(update) for update in _check.items("updates", updates)]
+        return self._update_all(requests, request_id, lambda anchor, _: anchor)
+
+    def upsert_anchor(
+        self, anchor: NewAnchor, *, paths: Sequence[str] = (), request_id: RequestId = None
+    ) -> Upserted:
+        """Updates the anchor that has `anchor.alias`, or creates `anchor` if none has.
+
+        An update replaces the fields that are set and not empty, or else those that `paths` names,
+        such as `["pose", "tags", "properties.floor"]`.
+        """
+        reply = self._update(upsert_request(anchor, paths), request_id)
+        return Upserted(_written(reply.anchor), reply.created)
+
+    def upsert_anchors(
+        self,
+        anchors: Iterable[NewAnchor],
+        *,
+        paths: Sequence[str] = (),
+        request_id: RequestId = None,
+    ) -> list[Upserted]:
+        """Upserts any number of anchors, 1,000 a request. Raises `BatchError` if only some fail."""
+        paths = _check.texts("paths", paths)
+        requests = [upsert_request(anchor, paths) for anchor in _check.items("anchors", anchors)]
+        return self._update_all(requests, request_id, Upserted)
+
+    def _update(
+        self, request: pb.UpdateAnchorRequest, request_id: RequestId
+    ) -> pb.UpdateAnchorResponse:
+        request.request_id = _check.request_id(request_id)
+        return self._calls.write("AnchorService/UpdateAnchor", request, pb.UpdateAnchorResponse)
+
+    def _update_all(
+        self,
+        requests: Sequence[pb.UpdateAnchorRequest],
+        request_id: RequestId,
+        result: Callable[[Anchor, bool], _batch.Result],
+    ) -> list[_batch.Result]:
+        def send(
+            call: Call, part: Sequence[pb.UpdateAnchorRequest], part_id: str
+        ) -> list[_batch.Result | AnchorholdError]:
+            request = pb.BatchUpdateAnchorsRequest(requests=part, request_id=part_id)
+            method, kind = "AnchorService/BatchUpdateAnchors", pb.BatchUpdateAnchorsResponse
+            return [
+                self._calls.item_error(item.error)
+                if item.HasField("error")
+                else result(_wire.read_anchor(item.anchor), item.created)
+                for item in self._calls.write(method, request, kind, call).results
+            ]
+
+        return _batch.write(self._calls.transport, requests, _check.request_id(request_id), send)
 
     def delete_anchor(
         self, anchor: AnchorRef, *, etag: str | None = None, request_id: RequestId = None

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::{
-    AccountNumber, Alias, Anchor, AnchorId, FeatureMap, Key, MapQuality, OperationId, Outcome,
-    Rejection, RequestId, Write,
+    AccountNumber, Alias, Anchor, AnchorId, FeatureMap, FieldEdit, Key, MapQuality, OperationId,
+    Outcome, Pose, Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
     AnchorDraft, AnchorRef, AnchorUpdate, EITHER_KEY_PREFIX, ReadSpec, alias_from_wire,
@@ -342,7 +343,7 @@ pub(super) async fn update(
     if request.allow_missing() {
         return Box::pin(upsert::upsert(call, request)).await;
     }
-    let change = Change::from_wire(call.account()?, request)?;
+    let change = Change::from_wire(&call, call.account()?, request)?;
     let request_id = change.update.request_id;
     let (id, _) =
         names::resolve_name(&call, change.name.clone(), Purpose::Write(request_id)).await?;
@@ -360,19 +361,31 @@ pub(super) async fn update(
 pub(super) struct Change {
     pub(super) name: AnchorRef,
     pub(super) update: AnchorUpdate,
+    /// The new pose, if it keeps the stored orientation and so is no part of the patch.
+    position: Option<Pose>,
     either_keys: Vec<String>,
 }
 
 impl Change {
     pub(super) fn from_wire(
+        call: &Call,
         account: AccountNumber,
         mut request: v1::UpdateAnchorRequest,
     ) -> Result<Self, FieldError> {
         let anchor = request.anchor.as_mut().ok_or_else(|| FieldError::missing("anchor"))?;
         let name = names::stand_in(account, "anchor.id", &mut anchor.id)?;
         let either_keys = expand_either_keys(request.update_mask.as_mut());
-        let update = anchor_update_from_wire(request)?;
-        Ok(Self { name, update, either_keys })
+        let keeps_orientation =
+            omits_orientation(&request) && call.core.host.protocol().has_format(FORMAT_10);
+        let mut update = anchor_update_from_wire(request)?;
+        let position = update.patch.pose.take_if(|_| keeps_orientation);
+        update.edits.extend(position.map(|from| FieldEdit::Pose {
+            from,
+            axes: [true; 3],
+            orientation: false,
+            names_space: true,
+        }));
+        Ok(Self { name, update, position, either_keys })
     }
 
     pub(super) fn write(&self, id: AnchorId) -> Write {
@@ -416,7 +429,8 @@ pub(super) async fn checked_writes(
     let (mut writes, mut unread) = (Vec::with_capacity(changes.len()), Vec::new());
     for (item, (change, id)) in changes.iter().enumerate() {
         let write = change.write(*id);
-        let needs_stored = confinement::check_new_values(call, &write);
+        let is_in_scope = change.position.map_or(Ok(()), |it| confinement::check_pose(call, &it));
+        let needs_stored = is_in_scope.and_then(|()| confinement::check_new_values(call, &write));
         if needs_stored.as_ref().is_ok_and(|needs| *needs || change.needs_stored()) {
             unread.push(item);
         }
@@ -439,6 +453,17 @@ pub(super) async fn checked_writes(
         }
     }
     Ok(writes)
+}
+
+/// Whether an update has a pose without an orientation, and no path that clears the stored one.
+fn omits_orientation(request: &v1::UpdateAnchorRequest) -> bool {
+    let orientation = match request.anchor.as_ref().and_then(|anchor| anchor.pose?.frame) {
+        Some(v1::pose::Frame::Geo(pose)) => pose.orientation,
+        Some(v1::pose::Frame::Local(pose)) => pose.orientation,
+        None => return false,
+    };
+    let mut paths = request.update_mask.iter().flat_map(|mask| &mask.paths);
+    orientation.is_none() && !paths.any(|it| it.starts_with("pose.") && it.contains(".orientation"))
 }
 
 /// Makes a mask name both spellings of each key that may be meant in either. Returns those keys.

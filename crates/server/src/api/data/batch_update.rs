@@ -31,7 +31,7 @@ pub(super) async fn batch_update(
     call.charge(request.requests.len());
     let (mut items, mut results) = (Items::default(), Vec::new());
     for (item, one) in request.requests.into_iter().enumerate() {
-        if let Err(error) = items.add(account, item, one) {
+        if let Err(error) = items.add(&call, account, item, one) {
             results.push((item, Err(error.within(format_args!("requests[{item}]")).into())));
         }
     }
@@ -54,6 +54,7 @@ pub(super) async fn batch_update(
 impl Items {
     fn add(
         &mut self,
+        call: &Call,
         account: AccountNumber,
         item: usize,
         request: v1::UpdateAnchorRequest,
@@ -62,8 +63,8 @@ impl Items {
             return Err(FieldError::invalid("request_id", "must be empty: only the batch has one"));
         }
         match request.allow_missing() {
-            true => self.upserts.push((item, Upsert::from_wire(account, request)?)),
-            false => self.changes.push((item, Change::from_wire(account, request)?)),
+            true => self.upserts.push((item, Upsert::from_wire(call, account, request)?)),
+            false => self.changes.push((item, Change::from_wire(call, account, request)?)),
         }
         Ok(())
     }

@@ -75,7 +75,7 @@ pub(super) async fn upsert(
     request: v1::UpdateAnchorRequest,
 ) -> Result<v1::UpdateAnchorResponse, Failure> {
     require_finalized(&call.core, FORMAT_10, "upserts")?;
-    let upsert = Upsert::from_wire(call.account()?, request)?;
+    let upsert = Upsert::from_wire(&call, call.account()?, request)?;
     let given = upsert.change.update.request_id;
     let (mut results, contributions) = upsert_all(&call, given, vec![(0, upsert)]).await;
     let Updated { anchor, is_created } = results.pop().ok_or_else(lost)?.1?;
@@ -124,6 +124,7 @@ impl Upsert {
     /// The anchor is named by its alias and has no id, so a node that does not know `allow_missing`
     /// refuses the request, and never takes it for a plain update.
     pub(super) fn from_wire(
+        call: &Call,
         account: AccountNumber,
         mut request: v1::UpdateAnchorRequest,
     ) -> Result<Self, FieldError> {
@@ -139,7 +140,7 @@ impl Upsert {
         let new = NewAnchor::from_wire(Some(anchor.clone()))?;
         let alias = new.alias.clone().ok_or_else(|| FieldError::missing("anchor.alias"))?;
         anchor.id = alias_ref(alias.as_str());
-        let (slot, change) = (alias.slot(account), Change::from_wire(account, request)?);
+        let (slot, change) = (alias.slot(account), Change::from_wire(call, account, request)?);
         let digest = upsert_digest(&new.anchor(slot), &change.write(slot));
         Ok(Self { alias, slot, new, change, digest })
     }

@@ -281,6 +281,13 @@ impl History {
         v1::LocalizeRequest { filter, skip_ids, include_linked: true, ..request }
     }
 
+    fn update(&mut self, id: String, etag: String) -> v1::UpdateAnchorRequest {
+        let path = *["quality", "creator", "audience"].choose(&mut self.random).unwrap();
+        let update_mask = Some(prost_types::FieldMask { paths: texts(&[path]) });
+        let anchor = v1::Anchor { id, etag, quality: Some(0.5), ..Default::default() };
+        v1::UpdateAnchorRequest { update_mask, ..anchor.into() }
+    }
+
     /// A request to a method. A new method of the data API needs its row here.
     fn request(&mut self, path: &str) -> Vec<u8> {
         let (id, etag, request_id) = (self.name(), self.etag(), self.request_id());
@@ -295,12 +302,12 @@ impl History {
             "GetAnchor" => v1::GetAnchorRequest::from(id.as_str()).encode_to_vec(),
             "BatchGetAnchors" => v1::BatchGetAnchorsRequest::from(self.names()).encode_to_vec(),
             "UpdateAnchor" => {
-                let path = *["quality", "creator", "audience"].choose(&mut self.random).unwrap();
-                let update_mask = Some(prost_types::FieldMask { paths: texts(&[path]) });
-                let anchor =
-                    Some(v1::Anchor { id, etag, quality: Some(0.5), ..Default::default() });
-                v1::UpdateAnchorRequest { anchor, update_mask, request_id, allow_missing: None }
-                    .encode_to_vec()
+                v1::UpdateAnchorRequest { request_id, ..self.update(id, etag) }.encode_to_vec()
+            }
+            "BatchUpdateAnchors" => {
+                let other = self.name();
+                let requests = vec![self.update(id, etag), self.update(other, String::new())];
+                v1::BatchUpdateAnchorsRequest { request_id, ..requests.into() }.encode_to_vec()
             }
             "DeleteAnchor" => {
                 v1::DeleteAnchorRequest { id: self.doomed(), etag, request_id }.encode_to_vec()
