@@ -15,7 +15,7 @@ use anchorhold_proto::v1;
 use serde_json::Value;
 
 /// How the names of WGS84 in a `crs` member end.
-const WGS84: [&str; 5] = ["CRS84", "CRS84h", "84", "4326", "4979"];
+const WGS84: [&str; 6] = ["CRS84", "CRS84h", "WGS84", "84", "4326", "4979"];
 /// Characters of the text that an error quotes, at most.
 const QUOTED_MAX: usize = 60;
 
@@ -102,12 +102,12 @@ impl<T> Reader<'_, T> {
 
 fn crs_name(crs: &Value) -> &Value {
     let properties = &crs["properties"];
-    properties.get("name").or(properties.get("code")).unwrap_or(crs)
+    ["name", "code", "href", "urn"].into_iter().find_map(|key| properties.get(key)).unwrap_or(crs)
 }
 
 fn is_wgs84(crs: &Value) -> bool {
     let name = crs_name(crs).to_string();
-    let code = name.trim_matches('"').rsplit([':', '/']).next().unwrap_or_default();
+    let code = name.trim_matches('"').rsplit([':', '/', '#', ' ']).next().unwrap_or_default();
     WGS84.iter().any(|it| it.eq_ignore_ascii_case(code))
 }
 

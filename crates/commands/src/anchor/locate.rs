@@ -6,12 +6,13 @@ use serde::Serialize;
 
 use crate::anchor::query::{DistanceArgs, FilterArgs, Point, ReadLevel, Rectangle};
 use crate::anchor::record::AnchorRecord;
+use crate::anchor::selection::shape_file::ShapeFile;
 use crate::context::output;
 use crate::context::{ClientArgs, Context};
 
 /// `anchorhold locate`.
 #[derive(Args, Clone, Debug)]
-#[command(group = ArgGroup::new("criterion").required(true))]
+#[command(group = ArgGroup::new("criterion").required(true).args(["inside", "along"]))]
 pub struct LocateArgs {
     #[command(flatten)]
     client: ClientArgs,
@@ -37,13 +38,15 @@ pub struct LocateArgs {
         group = "criterion"
     )]
     within: Option<Rectangle>,
+    #[command(flatten)]
+    shape: ShapeFile,
     /// Find the anchors that have the most of these WiFi or BLE ids as tags; may be given up to 128 times
     #[arg(long, value_name = "radio:ID", group = "criterion", conflicts_with_all = ["space", "radius_m"])]
     radio: Vec<String>,
     /// Number of anchors to find
     #[arg(short, long = "count", value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     k: u32,
-    /// With --near or --near-anchor: only anchors within this distance in meters
+    /// With --near, --near-anchor or --along: only anchors within this distance in meters
     #[arg(long, value_name = "METERS", conflicts_with = "within")]
     radius_m: Option<f64>,
     #[command(flatten)]
@@ -67,14 +70,14 @@ pub struct Found {
     pub(crate) complete: bool,
     /// Shards that answered, and shards that had to be asked.
     pub(crate) shards: [u32; 2],
-    /// Whether the rectangle or the radius holds more.
+    /// Whether the region or the radius holds more.
     pub(crate) truncated: bool,
 }
 
 /// An anchor and how far away it is.
 #[derive(Serialize)]
 pub(crate) struct FoundAnchor {
-    /// In meters; unset for a rectangle.
+    /// In meters; unset for a rectangle or a shape.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) distance_m: Option<f64>,
     /// With `--radio`: how many of the ids it has.
@@ -91,8 +94,9 @@ pub(crate) struct FoundAnchor {
 pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
     let context = Context::resolve(&args.client)?;
     let filter = args.filter.to_wire()?;
+    let shape = args.shape.region(args.distance, args.radius_m)?;
     let client = context.client().await?;
-    let found = Found::from(client.locate(args.request(filter.clone())).await?);
+    let found = Found::from(client.locate(args.request(filter.clone(), shape)).await?);
     output::print(context.output, &found, || found.table())?;
     if !found.complete {
         let [answered, asked] = found.shards;
@@ -115,7 +119,7 @@ pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
     if is_spatial && args.radius_m.is_some() && found.anchors.is_empty() {
         let flat = LocateArgs { distance: args.distance.horizontally(), k: 1, ..args };
         // Only a hint: the search itself has succeeded.
-        let nearest = client.locate(flat.request(filter)).await.ok().map(Found::from);
+        let nearest = client.locate(flat.request(filter, None)).await.ok().map(Found::from);
         if let Some(nearest) = nearest.and_then(|found| found.anchors.into_iter().next()) {
             output::tell(&format!(
                 "nothing is within the radius in 3-D, but an anchor at {} is {} away horizontally; \
@@ -129,7 +133,7 @@ pub(crate) async fn run(args: LocateArgs) -> anyhow::Result<()> {
 }
 
 impl LocateArgs {
-    fn request(&self, filter: v1::Filter) -> v1::LocateRequest {
+    fn request(&self, filter: v1::Filter, shape: Option<v1::Region>) -> v1::LocateRequest {
         let near = self.near.map(|point| {
             v1::locate_request::Criterion::NearPoint(v1::NearPoint {
                 point: Some(self.distance.point(point)),
@@ -142,7 +146,7 @@ impl LocateArgs {
             v1::locate_request::Criterion::NearAnchor(near)
         });
         let within = self.within.map(|rectangle| self.distance.rectangle(rectangle));
-        let within = within.map(v1::locate_request::Criterion::Region);
+        let within = within.or(shape).map(v1::locate_request::Criterion::Region);
         let radio = v1::locate_request::Criterion::Radio(v1::RadioIds { ids: self.radio.clone() });
         v1::LocateRequest {
             criterion: near.or(near_anchor).or(within).or(Some(radio)),

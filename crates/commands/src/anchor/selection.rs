@@ -1,11 +1,14 @@
 //! The flags that select anchors for `anchor list`, `count`, `rm` and `export`, and listing them.
 
+pub(super) mod shape_file;
+
 use std::time::Duration;
 
 use anchorhold_client::{Client, v1};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use tokio::time::Instant;
 
+use self::shape_file::ShapeFile;
 use super::query::{DistanceArgs, FilterArgs, Point, ReadLevel, Rectangle};
 use super::record::AnchorRecord;
 use crate::context::exit::{Exit, Failure};
@@ -19,6 +22,10 @@ const FIRST_MAX: usize = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
+#[command(
+    group = ArgGroup::new("area").args(["within", "near", "inside", "along"]),
+    group = ArgGroup::new("with_radius").args(["near", "along"])
+)]
 pub(crate) struct Selection {
     #[command(flatten)]
     filter: FilterArgs,
@@ -29,8 +36,7 @@ pub(crate) struct Selection {
         long,
         value_name = "SOUTH,WEST,NORTH,EAST",
         value_parser = Rectangle::parse,
-        allow_hyphen_values = true,
-        conflicts_with = "near"
+        allow_hyphen_values = true
     )]
     within: Option<Rectangle>,
     /// Only anchors near this point, with --radius-m: horizontally, unless it has a height
@@ -42,8 +48,10 @@ pub(crate) struct Selection {
         requires = "radius_m"
     )]
     near: Option<Point>,
-    /// With --near: the radius in meters
-    #[arg(long, requires = "near", value_name = "METERS")]
+    #[command(flatten)]
+    shape: ShapeFile,
+    /// With --near or --along: the radius in meters
+    #[arg(long, requires = "with_radius", conflicts_with = "within", value_name = "METERS")]
     radius_m: Option<f64>,
 }
 
@@ -51,15 +59,17 @@ impl Selection {
     /// The request for the first page.
     pub(crate) fn request(&self, level: ReadLevel) -> Result<v1::ListAnchorsRequest, Failure> {
         let distance = self.distance;
-        if distance.heights.is_some() && self.near.is_none() && self.within.is_none() {
-            let next = "add --near with --radius-m, or --within";
+        let sphere = self.near.zip(self.radius_m).map(|(at, meters)| distance.sphere(at, meters));
+        let rectangle = self.within.map(|rectangle| distance.rectangle(rectangle));
+        let region = sphere.or(rectangle).or(self.shape.region(distance, self.radius_m)?);
+        if distance.heights.is_some() && region.is_none() {
+            let next = "add --near with --radius-m, or --within, --inside or --along";
             return Err(Failure::new(Exit::Usage, "--heights needs an area", next));
         }
-        let sphere = self.near.zip(self.radius_m).map(|(at, meters)| distance.sphere(at, meters));
         let space = |space| v1::Space { kind: Some(v1::space::Kind::Local(space)) };
         Ok(v1::ListAnchorsRequest {
             space: distance.space.map(space),
-            region: sphere.or(self.within.map(|rectangle| distance.rectangle(rectangle))),
+            region,
             filter: Some(self.filter.to_wire()?),
             read: Some(level.to_wire()),
             page_size: PAGE_SIZE,
