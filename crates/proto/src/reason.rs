@@ -127,8 +127,8 @@ reasons! {
         "There is no anchor with this id, or it has expired: forget the id. A read that may be stale can \
          also miss one that was just made.";
     AnchorDeleted = "ANCHOR_DELETED", NotFound, Change,
-        "An earlier try of this create succeeded, and the anchor was deleted or has expired since. \
-         `anchor_id` names it. Nothing was created again.";
+        "An earlier try of this write succeeded, and the anchor was deleted or has expired since. \
+         For a create, `anchor_id` names it. Nothing was written again.";
     FeatureMapNotFound = "FEATURE_MAP_NOT_FOUND", NotFound, Change,
         "The anchor has no feature map. `SetFeatureMap` gives it one.";
     AccountNotFound = "ACCOUNT_NOT_FOUND", NotFound, Change,
