@@ -43,10 +43,10 @@ use crate::{AnchorPages, ClientConfig, ClientError, Watch};
 /// measure the pose again for a retry.
 #[derive(Clone)]
 pub struct Client {
-    transport: Arc<Transport>,
+    pub(crate) transport: Arc<Transport>,
     session: Option<Arc<Session>>,
     request_ids: Arc<RequestIds>,
-    deadline: Deadline,
+    pub(crate) deadline: Deadline,
 }
 
 /// The request id of a write, and what it is used for.
@@ -473,7 +473,7 @@ impl Client {
 
     /// Follows the changes of anchors. Nothing is sent before the first [`Watch::next`].
     pub fn watch(&self, request: v1::WatchRequest) -> Watch {
-        Watch::new(Arc::clone(&self.transport), self.deadline, request)
+        Watch::new(self.clone(), request)
     }
 
     /// Finds anchors.

@@ -1,19 +1,17 @@
 //! A watch that reconnects and resumes by itself.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_proto::{Reason, ReceivedFailure, v1};
+use anchorhold_proto::{Failure, Reason, ReceivedFailure, v1};
 use prost::Message as _;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
 use crate::routes::Target;
-use crate::transfer::Deadline;
+use crate::transport::Call;
 use crate::transport::stream::OpenStream;
-use crate::transport::{Call, Transport};
-use crate::{ClientError, method};
+use crate::{Client, ClientError, method};
 
 /// Silence after which a stream counts as broken. A node sends a progress mark after 5 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -23,7 +21,8 @@ const REPEAT_TIME: Duration = Duration::from_secs(30);
 /// The changes of an account's anchors, from [`Client::watch`](crate::Client::watch).
 ///
 /// When its node stops or its connection breaks it resumes at another node: no event is lost or repeated.
-/// With `sparse_resume_tokens`, the events since the last token are repeated.
+/// With `sparse_resume_tokens`, the events since the last token are repeated. With `catch_up`, it also goes on
+/// after a gap in which changes were not kept; it fails with NOT_FINALIZED in a cluster without format 10.
 ///
 /// ```no_run
 /// use std::collections::BTreeMap;
@@ -32,8 +31,9 @@ const REPEAT_TIME: Duration = Duration::from_secs(30);
 /// use anchorhold_client::{Client, ClientError, v1};
 ///
 /// # async fn example(client: Client) -> Result<(), ClientError> {
-/// let mut mirror = BTreeMap::new();
-/// let mut watch = client.watch(v1::WatchRequest { include_existing: true, ..Default::default() });
+/// let mut mirror = BTreeMap::<String, v1::Anchor>::new();
+/// let request = v1::WatchRequest { include_existing: true, catch_up: true, ..Default::default() };
+/// let mut watch = client.watch(request);
 /// loop {
 ///     let response = match watch.next().await {
 ///         Err(error) if error.needs_watch_restart() => {
@@ -43,6 +43,9 @@ const REPEAT_TIME: Duration = Duration::from_secs(30);
 ///         }
 ///         response => response?,
 ///     };
+///     if let Some(listed) = &response.listed {
+///         mirror.retain(|id, _| !listed.removes(id));
+///     }
 ///     for event in response.events {
 ///         let is_removed = matches!(event.r#type(), Deleted | Expired | Left);
 ///         let anchor = event.anchor.unwrap_or_default();
@@ -56,8 +59,7 @@ const REPEAT_TIME: Duration = Duration::from_secs(30);
 /// # }
 /// ```
 pub struct Watch {
-    transport: Arc<Transport>,
-    deadline: Deadline,
+    client: Client,
     /// With the token of the last response that was returned.
     request: v1::WatchRequest,
     stream: Option<OpenStream<v1::WatchResponse>>,
@@ -67,12 +69,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    pub(crate) fn new(
-        transport: Arc<Transport>,
-        deadline: Deadline,
-        request: v1::WatchRequest,
-    ) -> Self {
-        Self { transport, deadline, request, stream: None, broken: None, open_at: Instant::now() }
+    pub(crate) fn new(client: Client, request: v1::WatchRequest) -> Self {
+        Self { client, request, stream: None, broken: None, open_at: Instant::now() }
     }
 
     /// The next response; one without events is a progress mark. The first call connects, and every change
@@ -114,14 +112,20 @@ impl Watch {
 
     async fn open(&mut self) -> Result<v1::WatchResponse, ClientError> {
         sleep_until(self.open_at).await;
+        // A node of the previous release would ignore the field.
+        if self.request.catch_up && !Box::pin(self.client.has_format(10)).await? {
+            let message = "a watch cannot catch up until the upgrade is finalized: upgrade all nodes, \
+                           then run `anchorhold cluster finalize`";
+            return Err(ClientError::refused(Failure::new(Reason::NotFinalized, message)));
+        }
         let call = Call {
             method: method::WATCH,
             target: Target::Any,
             body: self.request.encode_to_vec().into(),
             request_id: None,
-            deadline: self.deadline,
+            deadline: self.client.deadline,
         };
-        let (first, stream) = Box::pin(self.transport.open_stream(call)).await?;
+        let (first, stream) = Box::pin(self.client.transport.open_stream(call)).await?;
         self.stream = Some(stream);
         Ok(first)
     }
@@ -134,14 +138,14 @@ impl Watch {
             return Err(error);
         }
         if let Some(stream) = stream {
-            self.transport.note_broken(&stream.node);
+            self.client.transport.note_broken(&stream.node);
         }
         let (now, reason) = (Instant::now(), error.reason());
         let before = self.broken.replace((now, reason));
         let Some((_, reason_before)) = before.filter(|(at, _)| now < *at + REPEAT_TIME) else {
             return Ok(());
         };
-        self.open_at = now + self.transport.config().retry.pause_max.min(REPEAT_TIME);
+        self.open_at = now + self.client.transport.config().retry.pause_max.min(REPEAT_TIME);
         let is_of_cluster = reason.is_some_and(|reason| reason != Reason::NodeStopping)
             && error.code() != tonic::Code::Unauthenticated;
         if is_of_cluster && reason == reason_before { Err(error) } else { Ok(()) }

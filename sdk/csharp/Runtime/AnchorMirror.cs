@@ -1,6 +1,7 @@
 #nullable enable
 using System;
 using System.Collections.Generic;
+using System.Linq;
 using System.Threading;
 using System.Threading.Tasks;
 using Anchorhold.Api;
@@ -20,6 +21,7 @@ namespace Anchorhold
 
         private readonly Transport transport;
         private readonly WatchRequest request;
+        private readonly Func<CancellationToken, Task<bool>> canCatchUp;
         private readonly Action<AnchorMirror>? onChange;
         private readonly SynchronizationContext context = SynchronizationContext.Current ?? new SynchronizationContext();
         // Not disposed: it has no timer, and the loop may still use it.
@@ -30,10 +32,10 @@ namespace Anchorhold
         private Dictionary<string, Anchor>? listing = new();
         private Dictionary<string, Anchor>? snapshot;
 
-        internal AnchorMirror(Transport transport, WatchRequest given, Action<AnchorMirror>? onChange)
+        internal AnchorMirror(Transport transport, WatchRequest given, Func<CancellationToken, Task<bool>> canCatchUp, Action<AnchorMirror>? onChange)
         {
-            (this.transport, request, this.onChange) = (transport, Json.Copy(given), onChange);
-            (request.IncludeExisting, request.ResumeToken) = (true, "");
+            (this.transport, request, this.canCatchUp, this.onChange) = (transport, Json.Copy(given), canCatchUp, onChange);
+            Relist();
             _ = Task.Run(RunAsync);
         }
 
@@ -71,14 +73,22 @@ namespace Anchorhold
                 {
                     await foreach (var response in WatchStream.FollowAsync(transport, request, timeout, Interrupt, closing.Token).ConfigureAwait(false))
                     {
+                        if (response.Listed != null && !response.Listed.Unchanged.All((listing ?? contents).ContainsKey))
+                        {
+                            // The credential sees more than the one that built the copy.
+                            Relist();
+                            break;
+                        }
                         Apply(response);
                         if (Live) pauseMs = PauseMsMin;
                     }
                 }
                 catch (AnchorholdException error) when (IsChangesLost(error) || transport.MayRecover(error))
                 {
-                    if (IsChangesLost(error)) (listing, request.ResumeToken) = (new(), "");
                     Interrupt(error);
+                    // Only after a gap: with it, each resume reads from every shard.
+                    if (IsGap(error) && !request.CatchUp && await CanCatchUpAsync().ConfigureAwait(false)) request.CatchUp = true;
+                    else if (IsChangesLost(error)) Relist();
                     var pause = TimeSpan.FromMilliseconds(pauseMs * (0.5 + new Random().NextDouble() / 2));
                     await Task.WhenAny(Task.Delay(pause, closing.Token)).ConfigureAwait(false);
                 }
@@ -89,14 +99,36 @@ namespace Anchorhold
             }
         }
 
+        private static bool IsGap(AnchorholdException error) => error.Reason is Reasons.ResumeTokenExpired or Reasons.WatchFellBehind;
+
         private static bool IsChangesLost(AnchorholdException error) =>
-            error.Reason is Reasons.ResumeTokenExpired or Reasons.ResumeTokenLost or Reasons.ResumeTokenInvalid or Reasons.WatchFellBehind;
+            IsGap(error) || error.Reason is Reasons.ResumeTokenLost or Reasons.ResumeTokenInvalid or Reasons.NotFinalized;
+
+        private async Task<bool> CanCatchUpAsync()
+        {
+            try
+            {
+                return await canCatchUp(closing.Token).ConfigureAwait(false);
+            }
+            catch (Exception)
+            {
+                // A proxy may refuse the call. Any other cause shows when the listing begins.
+                return false;
+            }
+        }
+
+        private void Relist() => (listing, request.IncludeExisting, request.ResumeToken, request.CatchUp) = (new(), true, "", false);
 
         private void Apply(WatchResponse response)
         {
             lock (gate)
             {
                 var anchors = listing ?? contents;
+                if (response.Listed is { } listed)
+                {
+                    var inRange = anchors.Keys.Where(id => string.CompareOrdinal(listed.Start, id) <= 0 && string.CompareOrdinal(id, listed.End) < 0);
+                    foreach (var id in inRange.Except(listed.Unchanged).ToList()) anchors.Remove(id);
+                }
                 foreach (var change in response.Events)
                 {
                     if (change.Anchor == null) continue;
@@ -104,8 +136,8 @@ namespace Anchorhold
                     else anchors[change.Anchor.Id] = change.Anchor;
                 }
                 if (response.ResumeToken.Length > 0) request.ResumeToken = response.ResumeToken;
-                if (response.ExistingPending || Closed || (Live && response.Events.Count == 0)) return;
-                (contents, listing, snapshot, Error, Live) = (anchors, null, null, null, true);
+                if (Closed || (response.ExistingPending ? !Live : Live && response.Events.Count == 0)) return;
+                (contents, listing, snapshot, Error, Live) = (anchors, null, null, null, !response.ExistingPending);
             }
             Notify();
         }

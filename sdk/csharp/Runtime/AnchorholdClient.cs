@@ -160,7 +160,7 @@ namespace Anchorhold
         /// runs in this thread's synchronization context, if there is one, when the mirror's Anchors, Live or Closed have changed.
         /// </summary>
         public AnchorMirror CreateMirror(WatchRequest? request = null, Action<AnchorMirror>? onChange = null) =>
-            new(transport, request ?? new WatchRequest(), onChange);
+            new(transport, request ?? new WatchRequest(), cancel => HasFormatAsync(10, cancel), onChange);
 
         /// <summary>Creates an anchor with a map of the place. Nobody sees the anchor before it has its map.</summary>
         /// <param name="frames">From an arc around the place: see <see cref="Capture"/>.</param>

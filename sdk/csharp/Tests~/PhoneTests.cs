@@ -93,9 +93,27 @@ static class PhoneTests
         {
             foreach (var reason in new[] { Reasons.ResumeTokenExpired, Reasons.ResumeTokenLost, Reasons.ResumeTokenInvalid, Reasons.WatchFellBehind })
             {
-                var node = new Node(Stream(Listed("a", false), Ended(reason)), Stream(Listed("b", true), Listed("c", false), Ended("SUBJECT_BLOCKED")));
+                Step[] asked = reason is Reasons.ResumeTokenExpired or Reasons.WatchFellBehind ? [Reply("{'features': ['format-9']}")] : [];
+                var node = new Node([Stream(Listed("a", false), Ended(reason)), .. asked, Stream(Listed("b", true), Listed("c", false), Ended("SUBJECT_BLOCKED"))]);
                 Equal(new[] { ("a", true), ("a", false), ("bc", true), ("bc", false) }, await States(node.Client()));
-                Equal(new string[2], node.Requests.Select(it => it.Body["resumeToken"]));
+                Equal(new string[2 + asked.Length], node.Requests.Select(it => it.Body["resumeToken"]));
+                Equal(new string[2 + asked.Length], node.Requests.Select(it => it.Body["catchUp"]));
+            }
+        },
+        ["after a gap a mirror catches up, and drops what a page leaves out"] = async () =>
+        {
+            var node = new Node(BeforeAGap, Reply("{'features': ['format-10']}"), Stream(Page("c"), "{'existingPending': true}", Ended("SUBJECT_BLOCKED")));
+            var states = (await States(node.Client())).Skip(2).Select(it => (string.Concat(it.Item1.OrderBy(letter => letter)), it.Item2));
+            Equal(new[] { ("acdx", true), ("acdx", false), ("acdx", false) }, states);
+            Equal(("d", true), ((string)node.Requests[2].Body["resumeToken"], (bool)node.Requests[2].Body["catchUp"]));
+        },
+        ["a mirror lists again if it lacks an unchanged anchor, or cannot learn the format"] = async () =>
+        {
+            foreach (var steps in new Step[][] { [Reply("{'features': ['format-10']}"), Stream(Page("ba"))], [Reply("", 404)] })
+            {
+                var node = new Node([BeforeAGap, .. steps, Stream(Listed("e", false), Ended("SUBJECT_BLOCKED"))]);
+                Equal(new[] { "abcd", "abcd", "e", "e" }, (await States(node.Client())).Select(it => it.Item1));
+                Equal(new string[2], new[] { "resumeToken", "catchUp" }.Select(field => node.Requests[^1].Body[field]));
             }
         },
         ["a mirror outlasts a token function that fails, but not a token that has expired"] = async () =>
@@ -117,6 +135,11 @@ static class PhoneTests
 
     private static string Listed(string id, bool isPending) =>
         $"{{'events': [{{'anchor': {{'id': '{id}'}}}}], 'resumeToken': '{id}', 'existingPending': {(isPending ? "true" : "false")}}}";
+
+    private static Step BeforeAGap => Stream(Listed("a", true), Listed("b", true), Listed("c", true), Listed("d", false), Ended(Reasons.ResumeTokenExpired));
+
+    private static string Page(string unchanged) =>
+        $"{{'events': [{{'anchor': {{'id': 'x'}}}}], 'listed': {{'start': 'b', 'end': 'd', 'unchanged': ['{unchanged}']}}}}";
 
     private static string Ended(string reason) => $"{{'error': {{'reason': '{reason}', 'retry': 'never'}}}}";
 

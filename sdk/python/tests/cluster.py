@@ -38,7 +38,7 @@ class Cluster:
                 stderr=errors,
                 text=True,
             )
-        atexit.register(self._stop)
+        atexit.register(self.stop)
         text = ""
         for line in self._demo.stdout or ():
             text += line
@@ -52,7 +52,8 @@ class Cluster:
         self.ca_file = summary["ca_file"]
         self.api_key = Path(summary["api_key_file"]).read_text().strip()
 
-    def _stop(self) -> None:
+    def stop(self) -> None:
+        atexit.unregister(self.stop)
         self._demo.terminate()
         self._demo.communicate()
         shutil.rmtree(self._root)

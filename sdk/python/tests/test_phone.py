@@ -17,9 +17,10 @@ from test_resolver import NEAR, found, frame_at
 
 import anchorhold as ah
 from anchorhold import _jpeg
+from anchorhold.admin.v1.cluster_service_pb2 import GetServerInfoResponse
 from anchorhold.v1 import localization_service_pb2 as pb
 from anchorhold.v1.anchor_service_pb2 import BatchGetAnchorsResponse
-from anchorhold.v1.watch_service_pb2 import WatchResponse
+from anchorhold.v1.watch_service_pb2 import WatchRequest, WatchResponse
 
 FOUND = pb.LocalizeResponse(anchors=[found("a", focal_length_px=320)])
 BLOCKED = Fail("PERMISSION_DENIED", "SUBJECT_BLOCKED")
@@ -32,6 +33,21 @@ def missed(reason):
 def listed(id, is_pending):
     events = [{"type": "WATCH_EVENT_TYPE_EXISTING", "anchor": {"id": id}}]
     return WatchResponse(events=events, resume_token=id, existing_pending=is_pending)
+
+
+def info(format: int) -> GetServerInfoResponse:
+    return GetServerInfoResponse(features=[f"format-{format}"])
+
+
+def page(unchanged: str) -> WatchResponse:
+    ids = {"start": "b", "end": "d", "unchanged": [unchanged]}
+    return WatchResponse(events=listed("x", False).events, listed=ids, resume_token="x")
+
+
+BEFORE_A_GAP = [
+    *(listed(id, id < "d") for id in "abcd"),
+    Fail("OUT_OF_RANGE", "RESUME_TOKEN_EXPIRED"),
+]
 
 
 class Phone(unittest.TestCase):
@@ -178,10 +194,26 @@ class Phone(unittest.TestCase):
         lost = "RESUME_TOKEN_EXPIRED", "RESUME_TOKEN_LOST", "RESUME_TOKEN_INVALID"
         for reason in (*lost, "WATCH_FELL_BEHIND"):
             first = [listed("a", False), Fail("OUT_OF_RANGE", reason)]
-            client = self.connect(first, [listed("b", True), listed("c", False), BLOCKED])
+            asked = [info(9)] if "EXPIRED" in reason or "BEHIND" in reason else []
+            client = self.connect(first, *asked, [listed("b", True), listed("c", False), BLOCKED])
             expected = [("a", True), ("a", False), ("bc", True), ("bc", False)]
             self.assertEqual(self.states(client), expected)
-            self.assertEqual([it.resume_token for it in self.node.requests], ["", ""])
+            watches = self.node.requests[0], *self.node.requests[1 + len(asked) :]
+            self.assertEqual(watches, (WatchRequest(include_existing=True),) * 2)
+
+    def test_after_a_gap_a_mirror_catches_up_and_drops_what_a_page_leaves_out(self) -> None:
+        pending = WatchResponse(existing_pending=True)
+        client = self.connect(BEFORE_A_GAP, info(10), [pending, page("c"), pending, BLOCKED])
+        self.assertEqual(self.states(client)[2:], [("acdx", True), *[("acdx", False)] * 2])
+        expected = WatchRequest(include_existing=True, resume_token="d", catch_up=True)
+        self.assertEqual(self.node.requests[2], expected)
+
+    def test_a_mirror_lists_again_if_it_lacks_an_unchanged_id_or_cannot_ask(self) -> None:
+        lacking = [WatchResponse(existing_pending=True), page("ba"), HANG]
+        for steps in [info(10), lacking], [Fail("UNIMPLEMENTED")]:
+            client = self.connect(BEFORE_A_GAP, *steps, [listed("e", False), BLOCKED])
+            self.assertEqual([ids for ids, _ in self.states(client)], ["abcd", "abcd", "e", "e"])
+            self.assertEqual(self.node.requests[-1], WatchRequest(include_existing=True))
 
     def test_a_mirror_outlasts_a_token_function_that_fails_but_not_an_expired_token(self):
         fetch = mock.Mock(side_effect=[OSError, "t"])

@@ -130,7 +130,7 @@ export class Client {
    */
   mirror(query: MirrorQuery = {}, onChange?: (mirror: Mirror) => void): Mirror {
     this.checkFilters(query);
-    return new Mirror(this.transport, query, onChange);
+    return new Mirror(this.transport, query, (options) => this.hasFormat(10, options), onChange);
   }
 
   /**

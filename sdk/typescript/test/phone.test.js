@@ -165,10 +165,30 @@ function statesOf(client) {
 test("a mirror keeps its contents until a new listing is complete, and a final error ends it", async (t) => {
   await Promise.all(["RESUME_TOKEN_EXPIRED", "RESUME_TOKEN_LOST", "RESUME_TOKEN_INVALID", "WATCH_FELL_BEHIND"].map(async (reason) => {
     const again = stream(listed("b", true), listed("c", false), ended("SUBJECT_BLOCKED"));
-    const { client, requests } = await scripted(t, [stream(listed("a", false), ended(reason)), again]);
+    const asked = /EXPIRED|BEHIND/.test(reason) ? [{ features: ["format-9"] }] : [];
+    const { client, requests } = await scripted(t, [stream(listed("a", false), ended(reason)), ...asked, again]);
     const expected = [["a", true, undefined], ["a", false, reason], ["b,c", true, undefined], ["b,c", false, "SUBJECT_BLOCKED"]];
     assert.deepEqual(await statesOf(client), expected);
-    assert.deepEqual(requests.map((it) => it.body), [{ includeExisting: true }, { includeExisting: true }]);
+    assert.deepEqual(requests.map((it) => it.body), [{ includeExisting: true }, ...asked.map(() => ({})), { includeExisting: true }]);
+  }));
+});
+
+const BEFORE_A_GAP = stream(listed("a", true), listed("b", true), listed("c", true), listed("d", false), ended("RESUME_TOKEN_EXPIRED"));
+const page = (unchanged) => ({ ...listed("bb", false), listed: { start: "b", end: "d", unchanged } });
+
+test("after a gap a mirror catches up, and drops what a page leaves out", async (t) => {
+  const again = stream(page(["c"]), { events: [], resumeToken: "", existingPending: true }, ended("SUBJECT_BLOCKED"));
+  const { client, requests } = await scripted(t, [BEFORE_A_GAP, { features: ["format-10"] }, again]);
+  const states = (await statesOf(client)).slice(2);
+  assert.deepEqual(states, [["a,c,d,bb", true, undefined], ["a,c,d,bb", false, undefined], ["a,c,d,bb", false, "SUBJECT_BLOCKED"]]);
+  assert.deepEqual(requests[2].body, { includeExisting: true, resumeToken: "d", catchUp: true });
+});
+
+test("a mirror lists again if it lacks an unchanged anchor, or cannot learn the format", async (t) => {
+  await Promise.all([[{ features: ["format-10"] }, stream(page(["ba"]))], [(response) => response.writeHead(404).end()]].map(async (steps) => {
+    const { client, requests } = await scripted(t, [BEFORE_A_GAP, ...steps, stream(listed("e", false), ended("SUBJECT_BLOCKED"))]);
+    assert.deepEqual((await statesOf(client)).map(([ids]) => ids), ["a,b,c,d", "a,b,c,d", "e", "e"]);
+    assert.deepEqual(requests.at(-1).body, { includeExisting: true });
   }));
 });
 

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anchorhold_client::{ClientError, escape_controls, v1};
+use anchorhold_client::{ClientError, Reason, escape_controls, v1};
 use anyhow::Context as _;
 use clap::Args;
 use serde::Serialize;
@@ -29,6 +29,13 @@ pub(super) struct WatchArgs {
     /// Continue after the token in this file if it exists, and keep it up to date
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
+    /// Also continue if changes are not kept any more, by listing the anchors again. Remove those in the
+    /// range of a `listed` line that are neither `unchanged` nor `existing` since the last `progress` line
+    #[arg(long)]
+    catch_up: bool,
+    /// Stop once every change that was made before the start is printed
+    #[arg(long, requires = "catch_up")]
+    once: bool,
     /// Stop after this many events, and those that arrived with the last one
     #[arg(long, value_name = "EVENTS")]
     limit: Option<usize>,
@@ -38,11 +45,27 @@ pub(super) struct WatchArgs {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Line<'a> {
-    Event { r#type: String, time: String, anchor: Box<AnchorRecord> },
-    Progress { r#type: &'a str, resume_token: &'a str, existing_pending: bool },
+    Event {
+        r#type: String,
+        time: String,
+        anchor: Box<AnchorRecord>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        anchor_after: Option<Box<AnchorRecord>>,
+    },
+    Listed {
+        r#type: &'a str,
+        start: &'a str,
+        end: &'a str,
+        unchanged: &'a [String],
+    },
+    Progress {
+        r#type: &'a str,
+        resume_token: &'a str,
+        existing_pending: bool,
+    },
 }
 
-/// Runs `anchor watch` until it is interrupted, or nobody reads its output.
+/// Runs `anchor watch` until it is interrupted or has done what was asked, or nobody reads its output.
 pub(super) async fn run(context: &Context, args: WatchArgs) -> anyhow::Result<()> {
     let v1::ListAnchorsRequest { space, region, filter, .. } =
         args.selection.request(ReadLevel::Linearizable)?;
@@ -56,7 +79,7 @@ pub(super) async fn run(context: &Context, args: WatchArgs) -> anyhow::Result<()
         include_existing,
         resume_token,
         sparse_resume_tokens: false,
-        catch_up: false,
+        catch_up: args.catch_up,
     };
     let mut watch = context.client().await?.watch(request);
     let mut stop = std::pin::pin!(stop_signal()?);
@@ -64,13 +87,17 @@ pub(super) async fn run(context: &Context, args: WatchArgs) -> anyhow::Result<()
     let (mut token, mut events) = (String::new(), 0);
     let ended = loop {
         let response = tokio::select! {
-            () = &mut stop => break Ok(()),
+            () = &mut stop => break if args.once { Err(interrupted().into()) } else { Ok(()) },
             response = watch.next() => response,
         };
         let response = match response {
             Ok(response) => response,
             Err(error) if error.needs_watch_restart() => return Err(restart(&error, &args).into()),
-            Err(error) if !token.is_empty() && exit::of_client(&error) == Exit::Unavailable => {
+            Err(error)
+                if !args.once
+                    && !token.is_empty()
+                    && exit::of_client(&error) == Exit::Unavailable =>
+            {
                 tell(&format!("warning: {error}; trying again"));
                 continue;
             }
@@ -84,7 +111,9 @@ pub(super) async fn run(context: &Context, args: WatchArgs) -> anyhow::Result<()
             write_token(path, &response.resume_token)?;
         }
         token = response.resume_token;
-        if args.limit.is_some_and(|limit| limit <= events) {
+        if args.once && !response.existing_pending
+            || args.limit.is_some_and(|limit| limit <= events)
+        {
             break Ok(());
         }
     };
@@ -94,13 +123,20 @@ pub(super) async fn run(context: &Context, args: WatchArgs) -> anyhow::Result<()
     ended
 }
 
+fn interrupted() -> Failure {
+    Failure::new(Exit::Failed, "the watch was stopped before it had caught up", "run it again")
+}
+
 fn restart(error: &ClientError, args: &WatchArgs) -> Failure {
     let first = match &args.token_file {
         Some(path) => format!("remove {} and run", path.display()),
         None => "run".to_owned(),
     };
-    let next =
-        format!("discard what was built from this watch, {first} it with --existing and no token");
+    let is_gap = error.reason() != Some(Reason::ResumeTokenLost);
+    let other = if is_gap { "continue with --catch-up, or " } else { "" };
+    let next = format!(
+        "{other}discard what was built from this watch, {first} it with --existing and no token"
+    );
     Failure::new(Exit::Conflict, error.to_string(), next)
 }
 
@@ -117,8 +153,27 @@ fn render(format: Format, response: &v1::WatchResponse, is_first: bool) -> anyho
         text += &match format {
             Format::Table => row([&time, &kind, &anchor.id, &anchor.position(), &anchor.title()]),
             Format::Json | Format::Yaml => {
-                output::data_line(format, &Line::Event { r#type: kind, time, anchor })?
+                let anchor_after = event.anchor_after.clone().map(|it| Box::new(it.into()));
+                output::data_line(
+                    format,
+                    &Line::Event { r#type: kind, time, anchor, anchor_after },
+                )?
             }
+        };
+    }
+    if let Some(v1::ListedRange { start, end, unchanged }) = &response.listed {
+        text += &match format {
+            Format::Table => row([
+                "",
+                "listed",
+                start,
+                &format!("to {end}"),
+                &format!("{} unchanged", unchanged.len()),
+            ]),
+            Format::Json | Format::Yaml => output::data_line(
+                format,
+                &Line::Listed { r#type: "listed", start, end, unchanged },
+            )?,
         };
     }
     if format != Format::Table {

@@ -31,7 +31,7 @@ from anchorhold._mirror import Mirror
 from anchorhold._resolver import Resolver
 from anchorhold._transport import CANCELED
 from anchorhold._types import Anchor, LocalPose, Token
-from anchorhold._watch import Event, Watch
+from anchorhold._watch import Event, ListedRange, Watch
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -223,7 +223,11 @@ class AsyncResolver:
 
 
 class AsyncWatch(AsyncIterator[Event]):
-    """A `Watch` for `async with` and `async for`. A canceled read loses no event."""
+    """A `Watch` for `async with` and `async for`. A canceled read loses no event.
+
+    Attributes:
+        listed: As `Watch.listed`.
+    """
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
@@ -232,6 +236,8 @@ class AsyncWatch(AsyncIterator[Event]):
         self._pool = ThreadPoolExecutor(1, "anchorhold-async-watch", _LOOP.set, (loop,))
         self._polling: Future[list[Event]] | None = None
         self._events: deque[Event] = deque()
+        self.listed: ListedRange | None = None
+        self._page: ListedRange | None = None
         self._before = self._now = (watch.resume_token, watch.existing_pending)
 
     @property
@@ -241,10 +247,11 @@ class AsyncWatch(AsyncIterator[Event]):
 
     @property
     def existing_pending(self) -> bool:
-        """Whether `existing` events may still follow."""
+        """As `Watch.existing_pending`."""
         return (self._before if self._events else self._now)[1]
 
     async def __anext__(self) -> Event:
+        self._watch._check_iterable()
         while not self._events and self._watch._is_open():
             await self._receive(_TICK_S)
         if not self._watch._is_open():
@@ -259,9 +266,10 @@ class AsyncWatch(AsyncIterator[Event]):
         end = float("inf") if timeout is None else clock() + timeout
         while not self._events and self._watch._is_open() and was_pending == self._now[1]:
             await self._receive(min(max(end - clock(), 0.0), _TICK_S))
-            if end <= clock():
+            if self._page or end <= clock():
                 break
         events, self._events = list(self._events), deque()
+        self.listed, self._page = self._page, None
         return events
 
     async def restart(self) -> None:
@@ -288,7 +296,7 @@ class AsyncWatch(AsyncIterator[Event]):
         self._polling = None
         if self._watch._is_open():
             self._events.extend(polling.result())
-            self._before = self._now
+            self._before, self._page = self._now, self._watch.listed
             self._now = (self._watch.resume_token, self._watch.existing_pending)
 
 

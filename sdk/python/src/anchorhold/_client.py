@@ -1,7 +1,6 @@
 """The client and its sessions. Its base classes have one method for each call of the data API."""
 
 import os
-import re
 from collections.abc import Iterable
 from datetime import timedelta
 from typing import Literal, TypeVar
@@ -10,13 +9,13 @@ from anchorhold import _check
 from anchorhold._anchor_calls import AnchorCalls, RequestId, _written
 from anchorhold._calls import Calls
 from anchorhold._credential import Credential, TokenSource
+from anchorhold._format import has_format
 from anchorhold._localization_calls import LocalizationCalls
 from anchorhold._nodes import Nodes
 from anchorhold._query_calls import QueryCalls
 from anchorhold._session import SessionState
 from anchorhold._token_calls import TokenCalls
-from anchorhold._transport import TIMEOUT_S_MAX, Call, Transport
-from anchorhold.admin.v1.cluster_service_pb2 import GetServerInfoRequest, GetServerInfoResponse
+from anchorhold._transport import TIMEOUT_S_MAX, Transport
 
 __all__ = ["Client", "RequestId", "Session", "_written"]
 
@@ -83,14 +82,7 @@ class Client(LocalizationCalls, AnchorCalls, QueryCalls, TokenCalls):
 
         A cluster keeps its format, so a node is asked only until it has said yes.
         """
-        transport = self._calls.transport
-        if transport.cluster.format < _check.integer("format", format):
-            method, request = "ClusterService/GetServerInfo", GetServerInfoRequest()
-            info = Call(transport).unary(method, request, GetServerInfoResponse, "admin.v1")
-            listed = (re.fullmatch(r"format-(\d+)", feature) for feature in info.features)
-            formats = [int(it[1]) for it in listed if it]
-            transport.cluster.format = max([transport.cluster.format, *formats])
-        return format <= transport.cluster.format
+        return has_format(self._calls.transport, _check.integer("format", format))
 
     def session(
         self,

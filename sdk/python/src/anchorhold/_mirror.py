@@ -6,13 +6,15 @@ import logging
 import random
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 from anchorhold import _retry
 from anchorhold._errors import AnchorholdError, ChangesLost
+from anchorhold._format import has_format
 from anchorhold._transport import CANCELED, Transport
 from anchorhold._types import Anchor
-from anchorhold._watch import Watch
+from anchorhold._watch import ListedRange, Watch
 from anchorhold.v1 import watch_service_pb2 as pb
 
 _PAUSE_S_MIN = 0.25
@@ -22,6 +24,10 @@ _PAUSE_S_MAX = 10.0
 _OPEN_S_MAX = 15.0
 # How soon the thread notices that the client was closed.
 _TICK_S = 0.2
+# After these a watch resumes only with `catch_up`.
+_GAPS = ("RESUME_TOKEN_EXPIRED", "WATCH_FELL_BEHIND")
+# After these, as after `ChangesLost`, it must start again.
+_REFUSALS = ("RESUME_TOKEN_INVALID", "NOT_FINALIZED")
 _log = logging.getLogger("anchorhold")
 
 
@@ -99,17 +105,27 @@ class Mirror:
         if self._watch is None:
             self._watch = Watch(self._transport, copy.copy(self._request), self._interrupt)
         events = self._watch.poll(_TICK_S if self.live else 0.01)
+        anchors = self._contents if self._listing is None else self._listing
+        listed = self._watch.listed
+        if listed and not all(id in anchors for id in listed.unchanged):
+            # The credential sees more than the one that built the copy.
+            return self._relist()
+        gone = _left_out(anchors, listed) if listed else []
         with self._lock:
-            anchors = self._contents if self._listing is None else self._listing
+            for id in gone:
+                del anchors[id]
             for event in events:
                 if event.is_removal:
                     anchors.pop(event.anchor.id, None)
                 else:
                     anchors[event.anchor.id] = event.anchor
-            if self.closed or self._watch.existing_pending or not self._watch._is_connected():
+            if self.closed or not self._watch._is_connected():
                 return
-            has_changed = bool(events) or not self.live
-            self._contents, self._listing, self.live, self.error = anchors, None, True, None
+            if self._watch.existing_pending:
+                has_changed, self.live = self.live, False
+            else:
+                has_changed = bool(events) or not self.live
+                self._contents, self._listing, self.live, self.error = anchors, None, True, None
         if has_changed:
             self._notify()
 
@@ -117,9 +133,11 @@ class Mirror:
         """Returns whether to go on."""
         if self.closed or self._transport.nodes.is_closed:
             return False
-        if isinstance(error, ChangesLost) or error.reason == "RESUME_TOKEN_INVALID":
-            self._drop_watch()
-            self._listing = {}
+        if error.reason in _GAPS and self._watch and not self._request.catch_up:
+            self._interrupt(error)
+            self._catch_up(self._watch.resume_token)
+        elif isinstance(error, ChangesLost) or error.reason in _REFUSALS:
+            self._relist()
         elif error.code == "UNAUTHENTICATED":
             # Offline, the token function fails too.
             self.closed = not self._transport.credential.is_fetched
@@ -127,6 +145,20 @@ class Mirror:
             self.closed = not _retry.may_retry(error) and error.reason != "WRONG_REGION"
         self._interrupt(error)
         return not self.closed
+
+    def _catch_up(self, resume_token: str) -> None:
+        """Only after a gap: with `catch_up`, each resume reads from every shard."""
+        self._drop_watch()
+        # A proxy may refuse the call. Any other cause shows when the listing begins.
+        with suppress(AnchorholdError):
+            if has_format(self._transport, 10):
+                self._request.resume_token, self._request.catch_up = resume_token, True
+                return
+        self._relist()
+
+    def _relist(self) -> None:
+        self._drop_watch()
+        self._listing, self._request.resume_token, self._request.catch_up = {}, "", False
 
     def _interrupt(self, error: AnchorholdError) -> None:
         if self._transport.nodes.is_closed:
@@ -147,3 +179,8 @@ class Mirror:
         watch, self._watch = self._watch, None
         if watch is not None:
             watch.close()
+
+
+def _left_out(anchors: dict[str, Anchor], listed: ListedRange) -> list[str]:
+    unchanged = set(listed.unchanged)
+    return [id for id in anchors if listed.start <= id < listed.end and id not in unchanged]

@@ -149,10 +149,14 @@ class QueryCalls:
         filter: Filter | None = None,
         include_existing: bool = False,
         resume_token: str | None = None,
+        catch_up: bool = False,
     ) -> Watch:
         """Follows the matching anchors. Every change acknowledged after this returns is delivered.
 
         `resume_token` continues an earlier watch with the same region, space and filter.
+
+        With `catch_up`, anchors whose changes are not kept any more are listed again. Read such a
+        watch with `Watch.poll`, and apply `Watch.listed`.
         """
         request = watch_service_pb2.WatchRequest(
             region=_wire.region(region),
@@ -160,6 +164,7 @@ class QueryCalls:
             filter=_wire.anchor_filter(filter),
             include_existing=_check.instance("include_existing", include_existing, bool),
             resume_token=_check.optional_text("resume_token", resume_token),
+            catch_up=_check.instance("catch_up", catch_up, bool),
         )
         return Watch(self._calls.transport, request)
 

@@ -14,7 +14,8 @@ from typing import Any
 import grpc
 
 from anchorhold import _check, _retry, _wire
-from anchorhold._errors import AnchorholdError, Unavailable, from_rpc
+from anchorhold._errors import AnchorholdError, Unavailable, from_rpc, make_error
+from anchorhold._format import has_format
 from anchorhold._nodes import Node
 from anchorhold._transport import Call, Metadata, Transport
 from anchorhold._types import Anchor
@@ -43,16 +44,35 @@ class Event:
         type: `existing`, `created`, `updated`, `entered`, `deleted`, `expired` or `left`.
         anchor: The anchor after the change; for a removal, before it.
         time: When it happened, by the shard's clock.
+        anchor_after: For `left`, the anchor after the change, if the credential may see that.
     """
 
     type: str
     anchor: Anchor
     time: datetime
+    anchor_after: Anchor | None = None
 
     @property
     def is_removal(self) -> bool:
         """Whether a mirror should drop the anchor. Otherwise it should store it."""
         return self.type in ("deleted", "expired", "left")
+
+
+@dataclass(frozen=True)
+class ListedRange:
+    """The ids that one page of a watch with `catch_up` covers.
+
+    Drop every anchor of the range that is not `unchanged`, and then apply the page's events.
+
+    Attributes:
+        start: Where it begins, included. It compares with ids as text.
+        end: Where it ends, excluded.
+        unchanged: The ids of the anchors that have not changed since the watch delivered them.
+    """
+
+    start: str
+    end: str
+    unchanged: tuple[str, ...]
 
 
 class _Stream:
@@ -127,6 +147,9 @@ class Watch(Iterator[Event]):
 
     When its node is lost it resumes at another one, and no event is lost or repeated. After an
     exception it can be read again, and resumes. One thread may read it, and any may close it.
+
+    Attributes:
+        listed: With `catch_up`, the range of the page that the last `poll` returned, if it did.
     """
 
     def __init__(
@@ -139,6 +162,9 @@ class Watch(Iterator[Event]):
         # With the token of the last response that was received.
         self._request = request
         self._events: deque[Event] = deque()
+        self.listed: ListedRange | None = None
+        # The range of the page that the next `poll` returns.
+        self._page: ListedRange | None = None
         self._token_before_events = request.resume_token
         self._is_existing_pending = False
         self._stream: _Stream | None = None
@@ -157,10 +183,11 @@ class Watch(Iterator[Event]):
 
     @property
     def existing_pending(self) -> bool:
-        """Whether `existing` events may still follow."""
+        """Whether `existing` events may still follow; with `catch_up`, whether it is behind."""
         return self._is_existing_pending or any(event.type == "existing" for event in self._events)
 
     def __next__(self) -> Event:
+        self._check_iterable()
         while not self._events and self._is_open():
             self._receive(_TICK_S)
         if not self._is_open():
@@ -168,7 +195,9 @@ class Watch(Iterator[Event]):
         return self._events.popleft()
 
     def poll(self, timeout: float | None = None) -> list[Event]:
-        """The next events, or none after `timeout` seconds or when `existing_pending` ends.
+        """The next events, or none after `timeout` seconds or when `existing_pending` changes.
+
+        With `catch_up`, it also returns after each page, and sets `listed`.
 
         Reconnecting may take as long as the client's timeout, whatever `timeout` is.
         """
@@ -178,9 +207,9 @@ class Watch(Iterator[Event]):
         end, was_pending = time.monotonic() + wait_s, self._is_existing_pending
         while not self._events and self._is_open() and was_pending == self._is_existing_pending:
             self._receive(min(max(end - time.monotonic(), 0.0), _TICK_S))
-            if end <= time.monotonic():
+            if self._page or end <= time.monotonic():
                 break
-        events = list(self._events)
+        events, self.listed, self._page = list(self._events), self._page, None
         self._events.clear()
         return events
 
@@ -205,6 +234,12 @@ class Watch(Iterator[Event]):
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _check_iterable(self) -> None:
+        if self._request.catch_up:
+            raise RuntimeError(
+                "with catch_up, call poll and apply listed: events alone miss deletes"
+            )
+
     def _is_open(self) -> bool:
         return not self._is_closed and not self._transport.nodes.is_closed
 
@@ -212,6 +247,10 @@ class Watch(Iterator[Event]):
         return self._stream is not None
 
     def _open(self) -> None:
+        # A node of the previous release would ignore the field.
+        if self._request.catch_up and not has_format(self._transport, 10):
+            message = "catch_up needs a cluster that is finalized at 0.9.0: see `cluster finalize`"
+            raise make_error("FAILED_PRECONDITION", "NOT_FINALIZED", message)
         call = Call(self._transport)
 
         def send(
@@ -251,9 +290,13 @@ class Watch(Iterator[Event]):
                 _TYPES.get(event.type, "unspecified"),
                 _wire.read_anchor(event.anchor),
                 _wire.read_time(event.event_time),
+                _wire.read_anchor(event.anchor_after) if event.HasField("anchor_after") else None,
             )
             for event in response.events
         )
+        if response.HasField("listed"):
+            listed = response.listed
+            self._page = ListedRange(listed.start, listed.end, tuple(listed.unchanged))
         self._request.resume_token = response.resume_token
         self._is_existing_pending = response.existing_pending
 

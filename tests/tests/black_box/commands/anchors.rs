@@ -106,3 +106,33 @@ async fn a_watch_prints_lines_and_continues_from_its_token_file() {
     assert!(rows.len() == 2 && rows[1].contains("deleted") && rows[1].ends_with(SHOWN), "{shown}");
     shell.fails(&["anchor", "watch", "--tag=b", "--resume", token], USAGE, "RESUME_TOKEN_INVALID");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_that_catches_up_once_names_its_ranges_and_ends_by_itself() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, &cluster.account(2).await.unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let file = format!("--token-file={}", dir.path().join("token").display());
+    let watch =
+        ["anchor", "watch", "--property=site=a", "--existing", "--catch-up", "--once", &file];
+    let run = || {
+        let output = shell.run(&watch);
+        assert!(output.status.success(), "{output:?}");
+        let lines = String::from_utf8(output.stdout).unwrap();
+        let lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        Vec::from_iter(lines.filter(|line| line["type"] != "progress"))
+    };
+    let created = shell.json(&["anchor", "create", "--lat=1", "--lon=2", "--property=site=a"]);
+    let id = text(&created["id"]);
+    let [existing, listed] = run().try_into().unwrap();
+    assert_eq!((text(&existing["type"]), &existing["anchor"]), ("existing", &created));
+    assert_eq!((text(&listed["type"]), &listed["unchanged"]), ("listed", &json!([])));
+    assert!((text(&listed["start"])..text(&listed["end"])).contains(&id), "{listed}");
+    assert!(run().is_empty());
+
+    let moved = shell.json(&["anchor", "update", id, "--property=site=b"]);
+    let [left] = run().try_into().unwrap();
+    assert_eq!(text(&left["type"]), "left");
+    assert_eq!((&left["anchor"], &left["anchor_after"]), (&created, &moved));
+    shell.fails(&["anchor", "watch", "--once"], USAGE, "--catch-up");
+}
