@@ -24,6 +24,7 @@ from common import add_binary_option
 from demo import Demo, demo
 from locate_stores import PostGis, generate_stubs, once_started, postgis_programs
 from query_tasks import NEWEST, SITE_NOTES, Api, Note, Task, make_notes, make_tasks
+from shape_tasks import compare_borders, shape_tasks
 
 SAMPLE_S = 0.4
 SETTLE_S_MAX = 60
@@ -186,7 +187,8 @@ def measure(cluster: Demo, postgis: PostGis, anchors: int, rounds: int) -> Api:
         print(f"{name:<32}{ours.ms(work):>12.1f}{theirs.ms(of_site):>12.1f}", flush=True)
 
     write("updating one site", update, "update notes set updated = now()")
-    compare(make_tasks(api, notes, times[0]), sql, (ours, theirs), rounds)
+    tasks = [*make_tasks(api, notes, times[0]), *shape_tasks(api, sql, notes)]
+    compare(tasks, sql, (ours, theirs), rounds)
     write("removing one site", partial(check, "rm", SITE_NOTES, remove), "delete from notes")
     return api
 
@@ -196,6 +198,9 @@ def main() -> None:
     add_binary_option(parser)
     parser.add_argument("--anchors", type=int, nargs="+", default=[100_000, 1_000_000])
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument(
+        "--borders", type=Path, help="GeoJSON of countries, to compare with PostGIS"
+    )
     options = parser.parse_args()
     if min(options.anchors) < 3_000 or options.rounds < 1:
         parser.error("give at least 3000 anchors and one round")
@@ -206,8 +211,11 @@ def main() -> None:
         no_rows.touch()
         for anchors in options.anchors:
             with demo(options.binary) as cluster, contextlib.ExitStack() as started:
-                api = measure(cluster, PostGis(started, programs, no_rows), anchors, options.rounds)
+                postgis = PostGis(started, programs, no_rows)
+                api = measure(cluster, postgis, anchors, options.rounds)
                 if anchors == max(options.anchors):
+                    if options.borders:
+                        compare_borders(cluster, api.address, postgis.sql, options.borders)
                     resolve_beside_scans(cluster, api)
 
 

@@ -78,6 +78,7 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
                 "--near 47.3779,8.5403 --radius-m 500 --tag entrance",
             ),
             ("Print all anchors in a rectangle as JSON.", "--within 47.3,8.4,47.5,8.6 -o json"),
+            ("Find anchors within 50 m of a route.", "--along route.geojson --radius-m 50"),
         ],
     ),
     (

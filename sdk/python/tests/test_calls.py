@@ -108,6 +108,7 @@ class Calls(unittest.TestCase):
             (ah.LatLon(-40, 179.5), {"radius_m": 1}, east),
         ]:
             self.assertEqual([it.anchor for it in client.nearest(near, **options)], [expected])
+        room = {"type": "Polygon", "coordinates": [[(-9, -9), (9, -9), (0, 9)]]}
         for region, expected in [
             (ah.Circle(flat, 1.5), high),
             (ah.Circle(flat, 5, heights=(-1, 1)), low),
@@ -115,6 +116,9 @@ class Calls(unittest.TestCase):
             (ah.Box(3, (0, -1, 40), (5, 1, 60)), high),
             (ah.Rectangle(south_deg=-41, west_deg=179, north_deg=-39, east_deg=-179), east),
             (ah.Rectangle(south_deg=-41, west_deg=179, north_deg=-39, east_deg=181), east),
+            ({"type": "Polygon", "coordinates": [[(179, -41), (181, -41), (179, -38)]]}, east),
+            (ah.Inside(room, heights=(-1, 1), space=3), low),
+            (ah.Along({"type": "LineString", "coordinates": [(179, -40), (-179, -40)]}, 500), east),
         ]:
             self.assertEqual(list(client.list_anchors(region=region)), [expected])
 

@@ -16,6 +16,7 @@ export {
   type AnyFrame, type Frame, frameFromView, type Intrinsics, intrinsicsFromProjection, type JpegFrame, type PhoneOrientation, shrink,
   type XrCameraView,
 } from "./frames.js";
+export { along, inside, type ShapeOptions } from "./geojson.js";
 export type { ExtendOptions, Hosted, HostOptions, HostProgress } from "./host.js";
 export { type JpegEncoder, toJpeg } from "./jpeg.js";
 export type { Mirror, MirrorQuery } from "./mirror.js";

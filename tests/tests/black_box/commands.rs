@@ -9,6 +9,7 @@ mod old_nodes;
 mod privacy;
 mod queries;
 mod search;
+mod shapes;
 mod tokens;
 
 mod scripts;

@@ -1,3 +1,4 @@
+use anchorhold_geometry::shape::{Outline, Surface};
 use anchorhold_geometry::{Ecef, Orientation};
 use nalgebra::Vector3;
 use proptest::prelude::*;
@@ -168,6 +169,35 @@ proptest! {
             prop_assert!(
                 !rect.contains(pose) || is_covered(&ranges, id),
                 "anchor {id} at {pose:?} is not covered by {rect:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn covering_of_a_shape_misses_no_anchor_in_it(
+        (point, radius_m, anchors) in any_case(), is_corridor: bool, turns in -2..=2_i8,
+    ) {
+        let placed = Vec::from_iter(anchors.iter().filter_map(|anchor| anchor.place(point)));
+        let vertex = |at: GeoPoint| [at.longitude_deg(), at.latitude_deg()];
+        // Anchors are its vertices, and the longitudes run on across the antimeridian.
+        let first = point.longitude_deg();
+        let unwrapped = |[x, y]: [f64; 2]| {
+            [x + 360.0 * (((first - x) / 360.0).round() + f64::from(turns)), y]
+        };
+        let corners = placed.iter().map(|it| it.1).take(2).chain([point]);
+        let corners = Vec::from_iter(corners.map(vertex).map(unwrapped));
+        let outline = if is_corridor {
+            Outline::Corridor { lines: vec![corners], radius_m: (radius_m / 20.0).max(0.01) }
+        } else {
+            Outline::Polygons(vec![vec![corners]])
+        };
+        let Ok(shape) = Shape::new(Surface::Earth, outline).map(Arc::new) else { return Ok(()) };
+        let ranges = cover_shape(ACCOUNT, &shape);
+        prop_assert!(ranges.is_sorted() && ranges.len() <= RECT_CELLS_MAX, "{}", ranges.len());
+        for (id, pose) in placed {
+            prop_assert!(
+                !shape.contains(vertex(pose)) || is_covered(&ranges, id),
+                "anchor {id} at {pose:?} is not covered by {shape:?}"
             );
         }
     }
@@ -404,4 +434,14 @@ fn covering_of_a_rectangle_holds_few_anchors_outside_it() {
         covered += u32::from(is_covered(&ranges, id_at(&geo(point), 1)));
     }
     assert!(covered < 2 * inside, "{covered} points are scanned for {inside}");
+}
+
+#[test]
+fn covering_of_a_thin_diagonal_leaves_out_the_corners_of_its_rectangle() {
+    let outline = Outline::Corridor { lines: vec![vec![[8.0, 47.0], [9.0, 48.0]]], radius_m: 50.0 };
+    let ranges = cover_shape(ACCOUNT, &Arc::new(Shape::new(Surface::Earth, outline).unwrap()));
+    let covered = [[47.0, 8.0], [47.0, 9.0], [48.0, 8.0]].map(|[latitude, longitude]| {
+        is_covered(&ranges, id_at(&geo(GeoPoint::new(latitude, longitude, 0.0).unwrap()), 1))
+    });
+    assert_eq!(covered, [true, false, false]);
 }

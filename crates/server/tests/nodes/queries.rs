@@ -2,6 +2,7 @@
 
 mod expressions;
 mod plain_scan;
+mod shapes;
 
 use std::time::Duration;
 

@@ -28,7 +28,7 @@ pub(crate) struct Stream {
     responses: Streaming<v1::WatchResponse>,
     events: VecDeque<v1::WatchEvent>,
     /// Of the last response.
-    token: String,
+    pub(crate) token: String,
 }
 
 impl Stream {
@@ -58,7 +58,7 @@ impl Stream {
         tokio::time::timeout(PATIENCE, next).await.unwrap()
     }
 
-    async fn next(&mut self) -> (Type, String) {
+    pub(crate) async fn next(&mut self) -> (Type, String) {
         let (kind, anchor) = self.try_next().await.unwrap();
         (kind, anchor.id)
     }

@@ -42,6 +42,7 @@ from anchorhold._resolver import Resolver
 from anchorhold._store import FolderStore
 from anchorhold._types import (
     Accuracy,
+    Along,
     Anchor,
     AnchorPage,
     AnchorRef,
@@ -51,6 +52,7 @@ from anchorhold._types import (
     FeatureMapSummary,
     Filter,
     GeoPose,
+    Inside,
     LatLon,
     Link,
     LocalPose,
@@ -67,13 +69,14 @@ from anchorhold._types import (
     by_alias,
 )
 from anchorhold._updates import AnchorUpdate, Upserted
-from anchorhold._watch import Event, Watch
+from anchorhold._watch import Event, ListedRange, Watch
 
 __version__ = "0.9.0"
 
 __all__ = [
     "Accuracy",
     "AliasExists",
+    "Along",
     "AlreadyExists",
     "Anchor",
     "AnchorDeleted",
@@ -111,10 +114,12 @@ __all__ = [
     "GeoPose",
     "HostProgress",
     "Hosted",
+    "Inside",
     "InvalidArgument",
     "LatLon",
     "Link",
     "LinkedAnchor",
+    "ListedRange",
     "LocalPose",
     "LocalXY",
     "Localization",

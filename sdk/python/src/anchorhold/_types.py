@@ -4,7 +4,7 @@ import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 from uuid import UUID
 
 from anchorhold import _check
@@ -112,7 +112,39 @@ class Box:
     max_m: Sequence[float]
 
 
-Region: TypeAlias = Circle | Sphere | Rectangle | Box
+class _HasGeoInterface(Protocol):
+    @property
+    def __geo_interface__(self) -> Any: ...
+
+
+GeoJson: TypeAlias = Mapping[str, Any] | _HasGeoInterface
+"""A geometry, a feature, or a collection of either, such as those of Shapely and GeoPandas."""
+
+
+@dataclass(frozen=True)
+class Inside:
+    """Everything in the polygons of GeoJSON or its text, edges included.
+
+    In a local `space`, positions are x and y in meters. The heights of positions are ignored.
+    """
+
+    geojson: GeoJson | str
+    heights: Heights | None = None
+    space: int | None = None
+
+
+@dataclass(frozen=True)
+class Along:
+    """Everything within a horizontal distance of the lines of GeoJSON, read as by `Inside`."""
+
+    geojson: GeoJson | str
+    radius_m: float
+    heights: Heights | None = None
+    space: int | None = None
+
+
+Region: TypeAlias = Circle | Sphere | Rectangle | Box | Inside | Along | GeoJson
+"""GeoJSON by itself means `Inside` it."""
 
 
 class Unset(enum.Enum):

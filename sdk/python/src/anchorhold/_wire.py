@@ -8,10 +8,11 @@ from uuid import UUID
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from anchorhold import _check
+from anchorhold import _check, _geojson
 from anchorhold._check import integer, number, optional_number
 from anchorhold._types import (
     Accuracy,
+    Along,
     Anchor,
     AnchorRef,
     Box,
@@ -20,6 +21,7 @@ from anchorhold._types import (
     Filter,
     GeoPose,
     Heights,
+    Inside,
     LatLon,
     Link,
     LocalPose,
@@ -124,7 +126,23 @@ def region(value: Region | None) -> pb.Region | None:
                 for x, y, z in corners
             )
             return pb.Region(local_box=pb.LocalBox(min=least, max=most))
-    raise _check.wrong_type("region", "a Circle, Sphere, Rectangle or Box", value)
+        case Inside():
+            polygons = _geojson.polygons(value.geojson, value.space is None)
+            return pb.Region(polygon=pb.PolygonRegion(polygons=polygons, **_extent(value)))
+        case Along():
+            lines = _geojson.lines(value.geojson, value.space is None)
+            radius_m = number("radius_m", value.radius_m)
+            corridor = pb.CorridorRegion(lines=lines, radius_m=radius_m, **_extent(value))
+            return pb.Region(corridor=corridor)
+    if _geojson.is_geojson(value):
+        return region(Inside(value))
+    expected = "a Circle, Sphere, Rectangle, Box, Inside, Along or GeoJSON"
+    raise _check.wrong_type("region", expected, value)
+
+
+def _extent(shape: Inside | Along) -> dict[str, Any]:
+    local_space = None if shape.space is None else integer("space", shape.space)
+    return {"local_space": local_space, "heights": heights(shape.heights)}
 
 
 def space(value: Space | None) -> pb.Space | None:

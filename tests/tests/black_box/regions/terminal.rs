@@ -134,6 +134,12 @@ impl Terminal {
         let ended = self.run(line);
         assert!(ended.code == Some(code) && ended.stderr.contains(words), "`{line}`: {ended:?}");
     }
+
+    /// Runs a command that must fail, with a code that depends on the node that it reaches.
+    pub(crate) fn fails_somehow(&self, line: &str) {
+        let ended = self.run(line);
+        assert!(ended.code.is_some_and(|code| code != 0), "`{line}`: {ended:?}");
+    }
 }
 
 /// A test that failed leaves the nodes' logs and data behind.

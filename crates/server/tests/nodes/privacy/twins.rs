@@ -224,6 +224,11 @@ impl History {
         let (south_deg, west_deg) = self.place();
         let (north_deg, east_deg) = (south_deg + 3e-4, west_deg + 1e-4);
         let west_deg = west_deg - 1e-4;
+        if self.random.random() {
+            let ring = [[west_deg, south_deg], [east_deg, south_deg], [east_deg, north_deg]];
+            let polygons = vec![v1::PolygonRings { rings: vec![ring.into_iter().collect()] }];
+            return v1::PolygonRegion { polygons, ..Default::default() }.into();
+        }
         let edges =
             v1::GeoRectangle { south_deg, west_deg, north_deg, east_deg, ..Default::default() };
         v1::Region { shape: Some(v1::region::Shape::GeoRectangle(edges)) }

@@ -81,7 +81,10 @@ fn region(random: &mut StdRng, is_confined: bool) -> Option<v1::Region> {
     let ((x, y, z), (other_x, other_y, _)) = (point(random, place), point(random, place));
     let sphere = |center| Shape::Sphere(v1::Sphere { center: Some(center), radius_m: 6_000.0 });
     let corner = |x_m, y_m, z_m| Some(v1::LocalPoint { space: 7, x_m, y_m, z_m });
-    let shape = match random.random_range(0..10) {
+    let local_space = (!is_confined && random.random_ratio(1, 4)).then_some(7);
+    let heights = random.random::<bool>().then_some(v1::HeightBand { min_m: Some(z), max_m: None });
+    let axes = |[y, x]: [f64; 2]| if local_space.is_some() { [x, y] } else { [y, x] };
+    let shape = match random.random_range(0..13) {
         0 | 1 => Shape::GeoRectangle(v1::GeoRectangle {
             south_deg: x.min(other_x),
             north_deg: x.max(other_x),
@@ -100,6 +103,17 @@ fn region(random: &mut StdRng, is_confined: bool) -> Option<v1::Region> {
         }
         4 if !is_confined => {
             Shape::LocalBox(v1::LocalBox { min: corner(x, y, z), max: corner(90.0, 180.0, 9.0) })
+        }
+        5 | 6 => {
+            // One side is along the grid, and one across it. Across the antimeridian it passes 180.
+            let ring = [[y, x], [y + 0.07, x], [y + 0.07, x - 0.07]].map(axes);
+            let polygons = vec![v1::PolygonRings { rings: vec![ring.into_iter().collect()] }];
+            Shape::Polygon(v1::PolygonRegion { polygons, local_space, heights })
+        }
+        7 => {
+            let lines = vec![[[y, x], [other_y, other_x]].map(axes).into_iter().collect()];
+            let radius_m = if local_space.is_some() { 0.01 } else { 900.0 };
+            Shape::Corridor(v1::CorridorRegion { lines, radius_m, local_space, heights })
         }
         _ => return None,
     };

@@ -1,0 +1,94 @@
+"""The polygons and routes of queries.py. PostGIS says which anchors they hold."""
+
+import json
+import random
+import sys
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+from demo import Demo
+from query_tasks import Api, Note, Task, asset
+
+ROUTE_RADIUS_M = 1_000
+BORDER_RADIUS_M = 5_000
+SCATTERED_ANCHORS = 20_000
+
+
+def flat(positions: Any) -> dict[str, list[float]]:
+    return {"coordinates": [number for position in positions for number in position[:2]]}
+
+
+def inside(polygons: Any) -> tuple[dict[str, Any], str]:
+    """The region of a MultiPolygon's coordinates, and its condition in SQL."""
+    text = json.dumps({"type": "MultiPolygon", "coordinates": polygons})
+    region = {"polygon": {"polygons": [{"rings": list(map(flat, it))} for it in polygons]}}
+    return region, f"st_intersects(place, st_geomfromgeojson('{text}'))"
+
+
+def along(line: Any, radius_m: float) -> tuple[dict[str, Any], str]:
+    text = json.dumps({"type": "LineString", "coordinates": line})
+    condition = f"st_dwithin(place::geography, st_geomfromgeojson('{text}')::geography, {radius_m})"
+    return {"corridor": {"lines": [flat(line)], "radius_m": radius_m}}, condition
+
+
+def task(api: Api, sql: Any, name: str, table: str, shape: tuple[dict[str, Any], str]) -> Task:
+    region, query = shape[0], f"select * from {table} where {shape[1]}"
+    expected = {row[0] for row in sql.execute(query)}
+    return Task(name, expected, lambda: set(map(asset, api.anchors(region=region))), query)
+
+
+def shape_tasks(api: Api, sql: Any, notes: list[Note]) -> list[Task]:
+    """A site's polygon, a route across Europe, and a square with as many anchors as the route."""
+    ends = [by(notes, key=lambda it: it.lat + it.lon) for by in (min, max)]
+    line = along([[it.lon, it.lat] for it in ends], ROUTE_RADIUS_M)
+    route = task(api, sql, "a thin diagonal route", "notes", line)
+    half = sorted(max(abs(it.lat - 48), abs(it.lon - 10)) for it in notes)[len(route.expected) - 1]
+    south, west, north, east = 48 - half, 10 - half, 48 + half, 10 + half
+    edges = {"south_deg": south, "west_deg": west, "north_deg": north, "east_deg": east}
+    box = f"st_intersects(place, st_makeenvelope({west}, {south}, {east}, {north}, 4326))"
+    lon, lat = ends[0].lon, ends[0].lat
+    diamond = [
+        [lon + x / 200, lat + y / 200] for x, y in [(1, 0), (0, 1), (-1, 0), (0, -1), (1, 0)]
+    ]
+    return [
+        task(api, sql, "a site by its polygon", "notes", inside([[diamond]])),
+        route,
+        task(api, sql, "a rectangle with as many", "notes", ({"geo_rectangle": edges}, box)),
+    ]
+
+
+def compare_borders(cluster: Demo, address: str, sql: Any, path: Path) -> None:
+    """Compares each polygon feature of a file, with anchors on, beside and far from its edges."""
+    draw, api = random.Random(1), Api(address, cluster.account("borders"))
+    geometries = [it["geometry"] for it in json.loads(path.read_text())["features"]]
+    countries = [
+        [it["coordinates"]] if it["type"] == "Polygon" else it["coordinates"] for it in geometries
+    ]
+    places = [(draw.uniform(-180, 180), draw.uniform(-90, 90)) for _ in range(SCATTERED_ANCHORS)]
+    for ring in (ring for country in countries for polygon in country for ring in polygon):
+        for (x, y), (next_x, next_y) in pairwise(ring):
+            beside = x + draw.uniform(-0.1, 0.1), y + draw.uniform(-0.1, 0.1)
+            places += [(x, y), ((x + next_x) / 2, (y + next_y) / 2), beside]
+    # In PostGIS's plane, a pole and the antimeridian are not one place each.
+    places = [(x, y) for x, y in places if abs(x) < 179.999_999 and abs(y) < 90]
+    rows = "".join(f"{number},{x},{y}\n" for number, (x, y) in enumerate(places))
+    (file := cluster.directory / "places.csv").write_text("asset,lon,lat\n" + rows)
+    cluster.run("import", str(file), key=api.key)
+    sql.execute("create table places (asset int, place geometry(Point, 4326))")
+    with sql.cursor().copy("copy places from stdin") as copy:
+        for number, (x, y) in enumerate(places):
+            copy.write_row([number, f"SRID=4326;POINT({x} {y})"])
+    for index in "(place)", "((place::geography))":
+        sql.execute(f"create index on places using gist {index}")
+    selected, differing = 0, []
+    for number, country in enumerate(countries):
+        shapes = {"inside": inside(country), "along": along(country[0][0], BORDER_RADIUS_M)}
+        for name, shape in shapes.items():
+            one = task(api, sql, name, "places", shape)
+            selected += len(one.expected)
+            if one.ask() != one.expected:
+                differing.append(f"{name} feature {number}")
+    print(f"{len(countries)} borders, {len(places)} anchors: PostGIS selects {selected} in all")
+    if differing:
+        sys.exit(f"these answers differ: {', '.join(differing)}")
