@@ -10,6 +10,7 @@
 //! | [`Presence`] | anchors that are created and deleted: reads, lists, nearest neighbours | O(n log n + queries · anchors) |
 //! | [`expiry`] | anchors that expire | O(n log n) |
 //! | [`sessions`] | reads of sessions | O(n) |
+//! | [`upserts`] | the upserts, deletes and reads of one alias | as [`wgl`], but near O(n²) where versions are known |
 //! | [`watch`] | the events of watchers | O(n log n + starts · writes) |
 //! | [`app`] | an app's maps, audiences and resolves | O(n + reads · writes of one map) |
 //! | `revocation` | calls with revoked credentials | O(n) |
@@ -28,6 +29,7 @@ pub mod expiry;
 pub mod failover;
 pub(crate) mod revocation;
 pub mod sessions;
+pub mod upserts;
 pub mod watch;
 pub mod wgl;
 

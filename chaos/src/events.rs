@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 pub use self::flood::{Election, FloodEvent};
 pub use self::region::{
     AccountPromise, AliasCheck, CanarySearch, FailoverEvent, FenceCheck, RangePromise, RegionEvent,
-    SwitchoverEvent,
+    SwitchoverEvent, UpsertCheck,
 };
 use crate::clock::RunClock;
 use crate::control::Promise;

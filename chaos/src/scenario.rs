@@ -191,6 +191,7 @@ const SHIPPED: &[(&str, &str)] = &[
     ("full-tmpfs", include_str!("../scenarios/full-tmpfs.toml")),
     ("leader-loss", include_str!("../scenarios/leader-loss.toml")),
     ("node-kill-storm", include_str!("../scenarios/node-kill-storm.toml")),
+    ("upserts", include_str!("../scenarios/upserts.toml")),
     ("rolling-restart", include_str!("../scenarios/rolling-restart.toml")),
     ("rolling-upgrade", include_str!("../scenarios/rolling-upgrade.toml")),
     ("rolling-upgrade-moves", include_str!("../scenarios/rolling-upgrade-moves.toml")),

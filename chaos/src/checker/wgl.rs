@@ -46,6 +46,13 @@ pub enum Effect {
         /// Not found.
         expected: u64,
     },
+    /// Finds any value but one, and stores another.
+    Overwrite {
+        /// Not found.
+        unless: u64,
+        /// Stored.
+        value: u64,
+    },
 }
 
 /// What a search came to.
@@ -205,6 +212,7 @@ fn apply(what: Effect, state: Option<u64>) -> Option<Option<u64>> {
         (Effect::CompareAndSet { expected, value }, Some(held)) => {
             (expected == held).then_some(Some(value))
         }
+        (Effect::Overwrite { unless, value }, _) => (state != Some(unless)).then_some(Some(value)),
         (Effect::Refused { .. }, None) => Some(None),
         (Effect::Refused { expected }, Some(held)) => (expected != held).then_some(state),
     }

@@ -47,6 +47,19 @@ pub enum RegionEvent {
     Canary(CanarySearch),
     /// Every anchor of an account was looked up by its alias.
     AliasesChecked(AliasCheck),
+    /// The histories of the command `upsert` were checked.
+    UpsertsChecked(UpsertCheck),
+}
+
+/// What the histories of upserted aliases have shown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpsertCheck {
+    /// Calls in the histories that are linearizable.
+    pub calls: u64,
+    /// Aliases whose search gave up.
+    pub undecided: u64,
+    /// Each violation, for people.
+    pub faults: Vec<String>,
 }
 
 /// What became of the aliases of an account.

@@ -63,6 +63,7 @@ invariants! {
     FailoverCompletes "failover_completes" "If the paired region is up, a failover finishes and every shard accepts writes again.";
     EtagsKept "etags_kept" "An anchor that survives a failover keeps its etag.";
     AliasesRepaired "aliases_repaired" "After a failover, every anchor that has an alias is found by it, and no two anchors have the same alias.";
+    UpsertsLinearizable "upserts_linearizable" "The upserts, deletes and reads of an alias follow one order that agrees with real time, a retry has no second effect, and at most one anchor has the alias.";
     FencedNodesSilent "fenced_nodes_silent" "A node that a failover removed serves no client once it has reached a surviving node, even after a restart.";
     SalvageComplete "salvage_complete" "Every anchor that the lost nodes created is in the surviving cluster or in the salvage export.";
     SwitchoverCopiesNothing "switchover_copies_nothing" "A switchover without faults sends no snapshot.";

@@ -156,6 +156,17 @@ pub(super) fn judge(story: &Story, findings: &mut Findings) {
         }
     }
     for (_, event) in &story.regions {
+        let RegionEvent::UpsertsChecked(check) = event else { continue };
+        findings.check(Invariant::UpsertsLinearizable, check.calls);
+        for fault in &check.faults {
+            findings.violate(Invariant::UpsertsLinearizable, || fault.clone(), Vec::new);
+        }
+        if 0 < check.undecided {
+            let text = || format!("the search gave up on {} aliases", check.undecided);
+            findings.leave_open(Invariant::UpsertsLinearizable, text);
+        }
+    }
+    for (_, event) in &story.regions {
         let RegionEvent::Canary(search) = event else { continue };
         findings.check(Invariant::PinnedStaysHome, search.searched);
         for leak in &search.leaks {

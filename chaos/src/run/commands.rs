@@ -20,6 +20,7 @@ mod old_nodes;
 mod probe;
 mod recover;
 mod upgrade;
+mod upserts;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,6 +137,7 @@ impl Commands {
             CommandKind::Flood { writers, batch, for_s } => {
                 self.flood(writers, batch, for_s).await?
             }
+            CommandKind::Upsert { for_s } => upserts::run(run, for_s, rng).await?,
             CommandKind::CheckFenced {} => old_nodes::check_fenced(run, lost()?).await?,
             CommandKind::Salvage {} => old_nodes::salvage(run, lost()?).await?,
             CommandKind::Rejoin {} => old_nodes::rejoin(run, lost()?).await?,

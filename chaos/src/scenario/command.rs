@@ -119,6 +119,11 @@ pub enum CommandKind {
     },
     /// Looks every anchor of that account up by its alias.
     CheckAliases {},
+    /// Sixteen clients upsert the same new aliases in an account of its own, and check the results.
+    Upsert {
+        /// Seconds that it lasts.
+        for_s: u16,
+    },
     /// Gives a new user anchors with maps in an account of its own, and erases the user.
     EraseUser {
         /// The region in which the first such command creates the account.
@@ -240,7 +245,9 @@ impl CommandKind {
                 vec![region, other]
             }
             Self::Span { region, others } => [region].into_iter().chain(others).collect(),
-            Self::Flood { .. } | Self::Recover { .. } | Self::Check(_) => Vec::new(),
+            Self::Flood { .. } | Self::Upsert { .. } | Self::Recover { .. } | Self::Check(_) => {
+                Vec::new()
+            }
             Self::Wait { until } => until.regions(),
             Self::CheckFenced {}
             | Self::Salvage {}
@@ -312,6 +319,7 @@ impl fmt::Display for CommandKind {
             Self::SearchCanaries {} => f.write_str("search_canaries"),
             Self::MoveAliases { region } => write!(f, "move_aliases in {region}"),
             Self::EraseUser { region } => write!(f, "erase_user in {region}"),
+            Self::Upsert { for_s } => write!(f, "upsert for {for_s} s"),
             Self::CheckAliases {} => f.write_str("check_aliases"),
             Self::Wait { until } => write!(f, "wait until {until}"),
             Self::Upgrade { nodes } if nodes.is_empty() => f.write_str("upgrade"),

@@ -203,6 +203,7 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
                 | Invariant::FailoverCompletes
                 | Invariant::EtagsKept
                 | Invariant::AliasesRepaired
+                | Invariant::UpsertsLinearizable
                 | Invariant::FencedNodesSilent
                 | Invariant::SalvageComplete
                 | Invariant::SwitchoverCopiesNothing

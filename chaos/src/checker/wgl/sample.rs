@@ -145,7 +145,9 @@ fn settle(operations: &mut Vec<Kept>) {
 
 fn value_written(what: Effect) -> Option<u64> {
     match what {
-        Effect::Write(value) | Effect::CompareAndSet { value, .. } => Some(value),
+        Effect::Write(value)
+        | Effect::CompareAndSet { value, .. }
+        | Effect::Overwrite { value, .. } => Some(value),
         Effect::Read(_) | Effect::Refused { .. } => None,
     }
 }
@@ -245,13 +247,13 @@ fn value_found(what: Effect) -> Option<u64> {
     match what {
         Effect::Read(value) => Some(value),
         Effect::CompareAndSet { expected, .. } | Effect::Refused { expected } => Some(expected),
-        Effect::Write(_) => None,
+        Effect::Write(_) | Effect::Overwrite { .. } => None,
     }
 }
 
 fn evidence(kept: &Kept) -> Evidence {
     let text = match kept.step.what {
-        Effect::Write(value) => format!("write {value}"),
+        Effect::Write(value) | Effect::Overwrite { value, .. } => format!("write {value}"),
         Effect::Read(value) => format!("read {value}"),
         Effect::CompareAndSet { expected, value } => format!("write {value} over {expected}"),
         Effect::Refused { expected } => format!("write over {expected}: refused"),
