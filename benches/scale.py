@@ -19,6 +19,7 @@ from demo import Demo, demo
 
 SEARCHES = 1_000
 PHONES = 10_000
+BATCHES = 20
 ZONES = 3
 SHARDS_PER_NODE = 4
 CLIENTS_PER_NODE = 21
@@ -111,6 +112,37 @@ def hidden(options: argparse.Namespace) -> None:
                 cluster.call("LocateService/Locate", request, credential)
             used_us = (cluster.cpu_s() - before_s) / SEARCHES * 1e6
             print(f"the 10 nearest for {name}: {used_us:,.0f} µs of the nodes' CPU", flush=True)
+
+
+def updates(options: argparse.Namespace) -> None:
+    """The nodes' CPU time for batches of 1,000 creates, updates and upserts, in turns."""
+    with demo(options.binary) as cluster:
+        key, draw = cluster.account("assets"), random.Random(7)
+        used_s: dict[str, list[float]] = {}
+
+        def send(name: str, method: str, field: str, items: list[Any]) -> list[Any]:
+            before_s = cluster.cpu_s()
+            reply = cluster.call(f"AnchorService/{method}", {field: items, "idsOnly": True}, key)
+            used_s.setdefault(name, []).append(cluster.cpu_s() - before_s)
+            return [result["anchor"] for result in reply["results"]]
+
+        def update(name: str, anchors: list[Any], **fields: object) -> None:
+            items = [{"anchor": anchor, **fields} for anchor in anchors]
+            send(name, "BatchUpdateAnchors", "requests", items)
+
+        for batch in range(BATCHES):
+            places = [(draw.uniform(45.8, 47.8), draw.uniform(5.9, 10.5)) for _ in range(1_000)]
+            poses = [{"geo": {"latitudeDeg": lat, "longitudeDeg": lon}} for lat, lon in places]
+            anchors: list[Any] = [{"pose": it, "properties": {"state": "new"}} for it in poses]
+            created = send("creates", "BatchCreateAnchors", "anchors", anchors)
+            for name in ["first updates", "later updates"]:
+                update(name, [{"id": it["id"], "properties": {"state": name}} for it in created])
+            aliased = [it | {"alias": f"{batch}-{at}"} for at, it in enumerate(anchors)]
+            for name in ["upserts that create", "upserts that update"]:
+                update(name, aliased, allowMissing=True)
+        for name, times in used_s.items():
+            each_ms, ratio = sum(times) / BATCHES * 1e3, sum(times) / sum(used_s["creates"])
+            print(f"1,000 {name}: {each_ms:.0f} ms of the nodes' CPU, {ratio:.2f} x", flush=True)
 
 
 def phones(options: argparse.Namespace) -> None:
@@ -215,6 +247,7 @@ PARTS: dict[str, Callable[[argparse.Namespace], None]] = {
     "import": imports,
     "search": searches_and_backup,
     "hidden": hidden,
+    "updates": updates,
     "phones": phones,
     "accounts": accounts,
     "crowd": crowd,

@@ -75,6 +75,30 @@ var tests = new Dictionary<string, Func<Task>>
         await node.Client().CountAnchorsAsync(new() { Filter = new() { TagsAny = { "a" }, Creator = "ann" } });
         Equal(JArray.Parse("[{}, {'tagsAny': ['a'], 'creator': 'ann'}]"), node.Requests.Select(it => it.Body["filter"]));
     },
+    ["GeoJSON gives a region, or an error with its path"] = async () =>
+    {
+        const string Ring = "[[0, 0, 7], [1.5, 0], [1, 1]]";
+        var multi = $"{{'type': 'MultiPolygon', 'coordinates': [[{Ring}, {Ring}], [{Ring}]]}}";
+        var features = $"[{{'type': 'Feature', 'geometry': null}}, {{'type': 'Feature', 'geometry': {multi}}}]";
+        var polygons = GeoJsonRegion.Inside($"{{'type': 'FeatureCollection', 'features': {features}}}").Polygon!.Polygons;
+        Equal(new[] { 2, 1 }, polygons.Select(it => it.Rings.Count));
+        var projected = $"{{'type': 'LineString', 'crs': 'EPSG:2056', 'coordinates': {Ring}}}";
+        var node = new Node(Reply("{}"));
+        await node.Client().CountAnchorsAsync(new() { Region = GeoJsonRegion.Along(projected, 5, localSpace: 0) });
+        var sent = "{'corridor': {'lines': [{'coordinates': [0.0, 0.0, 1.5, 0.0, 1.0, 1.0]}], 'radiusM': 5.0, 'localSpace': 0}}";
+        Equal(JObject.Parse(sent), node.Requests[0].Body["region"]);
+        foreach (var (text, problem) in new[]
+        {
+            (projected, "geoJson.crs must be WGS84"),
+            ("{", "the text is not one GeoJSON object"),
+            ("{'type': 'FeatureCollection', 'features': []}", "geoJson must have a LineString"),
+            ($"{{'type': 'FeatureCollection', 'features': {features}}}", "geoJson.features[1].geometry.type must be LineString"),
+            ("{'type': 'LineString', 'coordinates': [[1, '2']]}", "geoJson.coordinates[0] must be an array of numbers"),
+        })
+        {
+            Equal(true, (await Throws<ArgumentException>(() => Task.FromResult(GeoJsonRegion.Along(text, 5)))).Message.StartsWith(problem));
+        }
+    },
     ["the pages of a count are added up"] = async () =>
     {
         var node = new Node(
@@ -180,6 +204,14 @@ var tests = new Dictionary<string, Func<Task>>
         await Throws<AnchorholdException>(() => client.HasFormatAsync(10));
         Equal((true, true), (await client.HasFormatAsync(10), await client.HasFormatAsync(10)));
         Equal(Enumerable.Repeat("GetServerInfo", 3), node.Requests.Select(it => it.Method));
+    },
+    ["an upsert says whether it created the anchor, and an update does not name the field"] = async () =>
+    {
+        var node = new Node(Reply("{'anchor': {'id': 'a'}, 'created': true}"), stored);
+        var (anchor, created) = await node.Client().UpsertAnchorAsync(new() { Alias = "pump" });
+        Equal(("a", true), (anchor.Id, created));
+        await node.Client().UpdateAnchorAsync(anchor);
+        Equal(new bool?[] { true, null }, node.Requests.Select(it => (bool?)it.Body["allowMissing"]));
     },
     ["the format is forgotten with its cluster"] = async () =>
     {

@@ -85,6 +85,14 @@ test("a node is asked for a format until it has said yes", async (t) => {
   assert.deepEqual(requests.map((it) => it.method), Array(3).fill("GetServerInfo"));
 });
 
+test("an upsert is repeated under one request id, and says whether it created the anchor", async (t) => {
+  const { client, requests } = await scripted(t, [BROKEN, { ...ANCHOR, created: true }, { ...ANCHOR, created: false }]);
+  assert.deepEqual(await client.upsertAnchor({ alias: "a" }, ["tags"]), { ...ANCHOR, created: true });
+  assert.equal((await client.upsertAnchor({ alias: "a" })).created, false);
+  const { requestId } = requests[0].body;
+  assert.deepEqual(requests[1].body, { anchor: { alias: "a" }, updateMask: { paths: ["tags"] }, allowMissing: true, requestId });
+});
+
 test("the format is forgotten with its cluster", async (t) => {
   const restored = (response) => response.writeHead(503).end(JSON.stringify({
     code: "unavailable", message: "scripted", reason: "WRONG_CLUSTER", retry: "other_node", outcome: "not_applied", metadata: { cluster_id: "b" },

@@ -229,6 +229,24 @@ impl Shell {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn put_takes_an_alias_again_only_with_upsert_and_keeps_what_is_not_given() {
+    let cluster = shared().await;
+    let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    let put = "anchor put --alias pump --lat 1 --lon 2";
+    let first = shell.json(&format!("{put} --upsert --height 30 --tag old --property a=1"), b"");
+    shell.run(put, b"", 5);
+    shell.run("anchor put --upsert --lat 1 --lon 2", b"", 2);
+    let moved =
+        shell.json("anchor put --upsert --alias pump --lat 1.0001 --lon 2 --property b=2", b"");
+    let parts = ["id", "latitude", "height_m", "tags", "properties"].map(|key| moved[key].clone());
+    let properties = json!({"a": "1", "b": "2"});
+    assert_eq!(
+        parts,
+        [first["id"].clone(), json!(1.0001), json!(30.0), json!(["old"]), properties]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_edited_export_undoes_no_later_write() {
     let cluster = shared().await;
     let shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;

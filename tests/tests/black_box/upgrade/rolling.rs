@@ -150,7 +150,9 @@ impl Upgrade {
             self.check_private_note(&endpoint, &own).await;
             self.check_digest(&own).await;
             super::queries::check_spellings(terminal, &endpoint, &own).await;
+            super::queries::check_shapes(terminal, &endpoint, &own).await;
             self.check_map(&endpoint).await;
+            self.check_updates(&endpoint).await;
             run("token create ann --known-ids --maps");
             run("anchor put --lat 5 --lon 6 --creator erin");
             run("subject erase erin --yes");
@@ -170,6 +172,30 @@ impl Upgrade {
         let before = increments();
         until("an increment", || async { (before < increments()).then_some(()).ok_or(before) })
             .await;
+    }
+
+    /// `import --update` works throughout. An upsert changes nothing at any node until the cluster is finalized.
+    async fn check_updates(&self, endpoint: &str) {
+        let terminal = &self.terminal;
+        for (state, count) in [("new", "created"), ("used", "updated")] {
+            let rows = format!("alias,latitude,longitude,state\npump,7,8,{state}\n");
+            std::fs::write(terminal.cluster().data_dir().join("pump.csv"), rows).unwrap();
+            let line = format!("import pump.csv --update --endpoint {endpoint}");
+            assert_eq!(terminal.json(&line)[count], 1);
+        }
+        let client = client(vec![endpoint.to_owned()], &terminal.api_key).await;
+        let pump = v1::Anchor {
+            alias: "pump".to_owned(),
+            tags: vec!["upserted".to_owned()],
+            ..geo_anchor(7.0, 8.0, 0.0)
+        };
+        let upsert = v1::UpdateAnchorRequest::upsert(pump);
+        let single = client.update_anchor(upsert.clone()).await;
+        let batch = client.batch_update_anchors(vec![upsert]).await;
+        let tags = client.get_anchor("alias:pump").await.unwrap().anchor.unwrap().tags;
+        let is_finalized = client.has_format(10).await.unwrap();
+        assert_eq!([single.is_ok(), batch.is_ok(), !tags.is_empty()], [is_finalized; 3]);
+        client.delete_anchor("alias:pump").await.unwrap();
     }
 
     /// The map that the previous release has put into its map store is whole.
