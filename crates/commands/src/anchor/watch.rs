@@ -132,7 +132,7 @@ fn restart(error: &ClientError, args: &WatchArgs) -> Failure {
         Some(path) => format!("remove {} and run", path.display()),
         None => "run".to_owned(),
     };
-    let is_gap = error.reason() != Some(Reason::ResumeTokenLost);
+    let is_gap = !args.catch_up && error.reason() != Some(Reason::ResumeTokenLost);
     let other = if is_gap { "continue with --catch-up, or " } else { "" };
     let next = format!(
         "{other}discard what was built from this watch, {first} it with --existing and no token"
