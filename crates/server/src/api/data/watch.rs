@@ -44,6 +44,8 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 const UNREAD_MAX: Duration = Duration::from_secs(1);
 /// When a client that found no room may come back.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
+/// A watch counts once more for so many bytes of its region: 100 vertices, which take 25 kB of memory.
+const REGION_BYTES_PER_WATCH: usize = 1_600;
 
 type ResponseStream = BoxStream<'static, Result<v1::WatchResponse, Status>>;
 type Responses = mpsc::Sender<Result<(v1::WatchResponse, Share), Failure>>;
@@ -61,6 +63,8 @@ struct Opening {
     account: AccountNumber,
     spec: WatchSpec,
     holder: Holder,
+    /// As how many watches it counts.
+    weight: usize,
     /// For the first response.
     deadline: Deadline,
     /// Time between progress marks.
@@ -90,13 +94,16 @@ impl Watches {
             if request.catch_up {
                 require_finalized(&call.core, FORMAT_10, "A watch that catches up")?;
             }
+            let region_bytes = request.region.as_ref().map_or(0, v1::Region::encoded_len);
+            let weight = 1 + region_bytes / REGION_BYTES_PER_WATCH;
             let cluster_id = call.core.host.identity().cluster_id;
             let (scope, viewer) = (call.caller.scope(), call.caller.viewer().cloned());
             let mut spec = watch_from_wire(cluster_id, account.0, scope, viewer, request)?;
             call.confine("filter", &mut spec.filter)?;
             confinement::check_region(&call, spec.space, spec.region.as_ref())?;
             let holder = Holder::of(&call.caller);
-            let opening = Opening { account, spec, holder, deadline: call.deadline, silence };
+            let deadline = call.deadline;
+            let opening = Opening { account, spec, holder, weight, deadline, silence };
             let (sender, mut receiver) = mpsc::channel(1);
             tokio::spawn(self.clone().run(opening, sender));
             let broken = || Failure::new(Reason::Internal, "the watch ended without a response");
@@ -121,10 +128,11 @@ impl Watches {
             Ok(slot) => slot,
             Err(full) => return drop(responses.send(Err(no_room(full))).await),
         };
-        let Some(share) = core.limiters.subject_watches.try_take(&opening.holder, 1, watches_max)
+        let Opening { holder, weight, .. } = &opening;
+        let Some(share) = core.limiters.subject_watches.try_take(holder, *weight, watches_max)
         else {
             drop(slot);
-            let message = "the node serves as many watches of this subject as it may";
+            let message = "the node serves as many watches of this subject or account as it may";
             let failure = overloaded("subject_watches", message, FULL_PAUSE);
             return drop(responses.send(Err(failure)).await);
         };
@@ -152,7 +160,7 @@ impl Watches {
     }
 
     async fn stream(&self, opening: Opening, responses: &Responses) -> Result<Infallible, Failure> {
-        let Opening { account, spec, holder, deadline, silence } = opening;
+        let Opening { account, spec, holder, deadline, silence, .. } = opening;
         let events = counter!(name::WATCH_EVENTS_TOTAL);
         let mut watcher = Watcher::start(Arc::clone(&self.polls), account, spec, &deadline).await?;
         let mut response = watcher.mark();

@@ -57,11 +57,24 @@ async fn a_shape_waits_for_the_finalization_and_then_fences_a_watch_and_binds_it
     let other = v1::WatchRequest { region: fence(20.002), ..resumed };
     let refused = Stream::open(&cluster, 0, &key, other).await.err().unwrap();
     assert_eq!(reason_of(&refused), Some(Reason::ResumeTokenInvalid));
+    cluster.stop_all().await;
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shape_past_its_limit_is_refused_and_a_large_one_counts_as_many_watches() {
+    let cluster = Cluster::start_with(1, |config| config.limits.watches_max = 64).await;
+    let key = cluster.account("one", 1).await;
     let lines = vec![v1::Vertices { coordinates: vec![0.0; 200_000] }];
     let long = v1::CorridorRegion { lines, radius_m: 1.0, ..Default::default() };
     let refused =
         cluster.locates(0, &key).locate(v1::LocateRequest::from(v1::Region::from(long))).await;
     assert!(refused.unwrap_err().message().contains("region.corridor.lines: 100000 vertices"));
+
+    let lines = vec![v1::Vertices { coordinates: vec![0.0; 20_000] }];
+    let longest = v1::CorridorRegion { lines, radius_m: 1.0, ..Default::default() };
+    let heavy = v1::WatchRequest { region: Some(longest.into()), ..Default::default() };
+    let _open = Stream::open(&cluster, 0, &key, heavy.clone()).await.unwrap();
+    let refused = Stream::open(&cluster, 0, &key, heavy).await.err().unwrap();
+    assert_eq!(reason_of(&refused), Some(Reason::Overloaded), "it counts as 101 watches");
     cluster.stop_all().await;
 }
