@@ -56,15 +56,18 @@ class Calls(unittest.TestCase):
             client.create_anchor(ah.GeoPose(91, 0))
         self.assertEqual(list(invalid.exception.violations), ["anchor.pose.geo.latitude_deg"])
 
-    def test_an_anchor_with_a_map_is_moved_with_its_orientation_or_a_warning(self):
+    def test_an_anchor_with_a_map_is_moved_with_its_orientation(self):
         turned = ah.Quaternion(0.6, 0, 0, 0.8)
         anchor = self.client.create_anchor(ah.GeoPose(-33, 18, orientation=turned))
         anchor = self.client.set_feature_map(anchor, ah.FeatureMap("test/1", b"map"))
         moved = self.client.update_anchor(anchor, position=ah.GeoPose(-33.0001, 18, 5)).pose
         self.assertEqual((moved.latitude_deg, moved.height_m), (-33.0001, 5))
         self.assertEqual(moved.orientation, anchor.pose.orientation)
-        with self.assertWarnsRegex(UserWarning, "pass position="):
-            self.client.update_anchor(anchor, pose=ah.GeoPose(-33, 18))
+        self.assertEqual(
+            self.client.update_anchor(anchor, pose=ah.GeoPose(-33, 18)).pose, anchor.pose
+        )
+        upright = ah.GeoPose(-33, 18, orientation=ah.Quaternion())
+        self.assertEqual(self.client.update_anchor(anchor, pose=upright).pose, upright)
 
     def test_a_feature_map_of_the_largest_size_is_stored(self):
         anchor = self.client.create_anchor(ah.LocalPose(1, 0, 0))
