@@ -138,7 +138,7 @@ configs! {
         /// Further watchers that are stopped for long, and catch up. They need format 10.
         consumers: u32 = 0;
         /// The longest time for which one of those is stopped.
-        stop_ms_max: u32 = 120_000;
+        stop_ms_max: u64 = 120_000;
         /// Anchors that all clients update.
         keys: u32 = 4;
         /// Share of the new anchors that expire within seconds, in [0, 1).
@@ -284,11 +284,8 @@ impl WorkloadConfig {
             }
             Self::Watch(c) => {
                 count("watchers", c.watchers, CLIENTS_MAX)?;
-                count(
-                    "watchers and consumers",
-                    c.watchers.saturating_add(c.consumers),
-                    CLIENTS_MAX,
-                )?;
+                at_most("consumers", c.consumers, CLIENTS_MAX)?;
+                at_most("stop_ms_max", c.stop_ms_max, TIME_MS_MAX)?;
                 count("keys", c.keys, ANCHORS_MAX)?;
                 in_unit(&[("expire_share", c.expire_share)])
             }

@@ -73,8 +73,7 @@ impl Watchers {
         for number in 0..config.watchers + config.consumers {
             let is_consumer = config.watchers <= number;
             let watcher = Watcher {
-                stop_mean: is_consumer
-                    .then(|| Duration::from_millis(config.stop_ms_max.into()) / 2),
+                stop_mean: is_consumer.then(|| Duration::from_millis(config.stop_ms_max) / 2),
                 watch: stage.client.watch(request(number, is_consumer, String::new())),
                 stage: Arc::clone(stage),
                 recorder: Arc::clone(&recorder),
