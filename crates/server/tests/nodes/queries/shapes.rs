@@ -62,7 +62,7 @@ async fn a_shape_waits_for_the_finalization_and_then_fences_a_watch_and_binds_it
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shape_past_its_limit_is_refused_and_a_large_one_counts_as_many_watches() {
-    let cluster = Cluster::start_with(1, |config| config.limits.watches_max = 64).await;
+    let mut cluster = Cluster::start_with(1, |config| config.limits.watches_max = 64).await;
     let key = cluster.account("one", 1).await;
     let lines = vec![v1::Vertices { coordinates: vec![0.0; 200_000] }];
     let long = v1::CorridorRegion { lines, radius_m: 1.0, ..Default::default() };
