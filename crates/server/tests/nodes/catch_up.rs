@@ -257,9 +257,10 @@ async fn a_copy_equals_a_listing_after_every_kind_of_change_and_names_nothing_hi
     assert_eq!(phone.unchanged, ids([still]));
     assert_eq!(filtered.unchanged, ids([still, unseen]));
     assert!(all.whole.is_disjoint(&ids(&far[1..])));
-    // Nothing has changed since, so nothing is listed.
+    // Nothing has changed since, so nothing is listed. The expiry that a page has shown may still get its event.
     all.catch_up(&cluster).await;
-    assert_eq!((all.pages.len(), all.whole.len()), (0, 0));
+    assert_eq!(all.pages, []);
+    assert!(all.whole.is_subset(&ids(&made[..1])), "{:?}", all.whole);
     cluster.stop_all().await;
 }
 
