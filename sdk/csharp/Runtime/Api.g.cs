@@ -200,6 +200,41 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("error")] public ItemError? Error { get; set; }
     }
 
+    /// <summary>Request of BatchUpdateAnchors.</summary>
+    public sealed class BatchUpdateAnchorsRequest
+    {
+        /// <summary>The updates, 1 to 1,000, without request ids of their own. Those of one anchor run in any order.</summary>
+        [Preserve, JsonProperty("requests")] public List<UpdateAnchorRequest> Requests { get; set; } = new();
+        /// <summary>Names the request, a UUID as text. Empty: see AnchorService. A retry sends the same updates in the same order.</summary>
+        [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        /// <summary>Whether to leave everything but id, etag and revision out of the response's anchors.</summary>
+        [Preserve, JsonProperty("idsOnly")] public bool IdsOnly { get; set; }
+    }
+
+    /// <summary>Response of BatchUpdateAnchors.</summary>
+    public sealed class BatchUpdateAnchorsResponse
+    {
+        /// <summary>One for each update of the request, in that order.</summary>
+        [Preserve, JsonProperty("results")] public List<BatchUpdateAnchorsResult> Results { get; set; } = new();
+        /// <summary>Who served.</summary>
+        [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
+        /// <summary>Give it to later reads to see these writes on any replica.</summary>
+        [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        /// <summary>Set if the response size that the request named was reached: results from this index on are as with `ids_only`. Their anchors are stored, and BatchGetAnchors gets them.</summary>
+        [Preserve, JsonProperty("idsOnlyFrom")] public uint? IdsOnlyFrom { get; set; }
+    }
+
+    /// <summary>What became of one update.</summary>
+    public sealed class BatchUpdateAnchorsResult
+    {
+        /// <summary>The anchor as stored. For a retry it is the stored anchor as it is now. Only one of anchor, error is set.</summary>
+        [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
+        /// <summary>Why it is not known to be updated. ANCHOR_DELETED: an earlier try wrote it, and it is gone since. Only one of anchor, error is set.</summary>
+        [Preserve, JsonProperty("error")] public ItemError? Error { get; set; }
+        /// <summary>Whether an upsert created the anchor.</summary>
+        [Preserve, JsonProperty("created")] public bool Created { get; set; }
+    }
+
     /// <summary>Request of BlockSubject.</summary>
     public sealed class BlockSubjectRequest
     {
@@ -304,6 +339,19 @@ namespace Anchorhold.Api
         BoundedStaleness = 2,
         /// <summary>Any replica as it is, however old. Answers even when no quorum is left.</summary>
         Local = 3,
+    }
+
+    /// <summary>Everything within a horizontal distance of one or more lines. On Earth an edge is the shorter great circle between its ends, and the distance is measured along the WGS84 ellipsoid.</summary>
+    public sealed class CorridorRegion
+    {
+        /// <summary>At least one, each of at least 2 vertices. Together they have at most 10,000.</summary>
+        [Preserve, JsonProperty("lines")] public List<Vertices> Lines { get; set; } = new();
+        /// <summary>The distance in meters, (0, 1,000,000]. An anchor at exactly this distance is inside.</summary>
+        [Preserve, JsonProperty("radiusM")] public double RadiusM { get; set; }
+        /// <summary>The number of the local space that it lies in, [0, 268,435,455]. Unset means Earth.</summary>
+        [Preserve, JsonProperty("localSpace")] public uint? LocalSpace { get; set; }
+        /// <summary>Only these heights. Unset means all.</summary>
+        [Preserve, JsonProperty("heights")] public HeightBand? Heights { get; set; }
     }
 
     /// <summary>Request of CountAnchors.</summary>
@@ -809,6 +857,17 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("nextPageToken")] public string NextPageToken { get; set; } = "";
     }
 
+    /// <summary>A range of ids whose matching anchors one response names in full, each by an EXISTING event or in `unchanged`. Remove every other anchor of the range. The response has no other event in the range.</summary>
+    public sealed class ListedRange
+    {
+        /// <summary>Where it begins, included. It compares with ids as text, and need not be an id.</summary>
+        [Preserve, JsonProperty("start")] public string Start { get; set; } = "";
+        /// <summary>Where it ends, excluded, in the same form.</summary>
+        [Preserve, JsonProperty("end")] public string End { get; set; } = "";
+        /// <summary>The ids of the anchors that have not changed since the watch last delivered them, ascending.</summary>
+        [Preserve, JsonProperty("unchanged")] public List<string> Unchanged { get; set; } = new();
+    }
+
     /// <summary>A box along the axes of a local space. Its faces belong to it.</summary>
     public sealed class LocalBox
     {
@@ -1142,6 +1201,24 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("jpeg")] public byte[] Jpeg { get; set; } = Array.Empty<byte>();
     }
 
+    /// <summary>Everything in one or more polygons, which may overlap. Edges belong to them, those of holes too. On Earth an edge is straight in longitude and latitude, as in GeoJSON, and may span at most 180 degrees of longitude, except in a ring around a pole. Longitudes beyond ±180 wrap: from 170 to 190 crosses the antimeridian.</summary>
+    public sealed class PolygonRegion
+    {
+        /// <summary>At least one. Together they have at most 10,000 vertices, without those that close a ring.</summary>
+        [Preserve, JsonProperty("polygons")] public List<PolygonRings> Polygons { get; set; } = new();
+        /// <summary>The number of the local space that it lies in, [0, 268,435,455]. Unset means Earth.</summary>
+        [Preserve, JsonProperty("localSpace")] public uint? LocalSpace { get; set; }
+        /// <summary>Only these heights. Unset means all.</summary>
+        [Preserve, JsonProperty("heights")] public HeightBand? Heights { get; set; }
+    }
+
+    /// <summary>One polygon.</summary>
+    public sealed class PolygonRings
+    {
+        /// <summary>The outer ring, and then the holes, which must lie in it. A ring has at least 3 vertices, in either direction, and may repeat the first at its end. It must not cross or touch itself.</summary>
+        [Preserve, JsonProperty("rings")] public List<Vertices> Rings { get; set; } = new();
+    }
+
     /// <summary>Where something is and how it is turned. Rigid: there is no scale.</summary>
     public sealed class Pose
     {
@@ -1200,12 +1277,16 @@ namespace Anchorhold.Api
     /// <summary>A part of a space.</summary>
     public sealed class Region
     {
-        /// <summary>Everything within a distance of a point. Only one of sphere, geoRectangle, localBox is set.</summary>
+        /// <summary>Everything within a distance of a point. Only one of sphere, geoRectangle, localBox, polygon, corridor is set.</summary>
         [Preserve, JsonProperty("sphere")] public Sphere? Sphere { get; set; }
-        /// <summary>Everything between two parallels and two meridians. Only one of sphere, geoRectangle, localBox is set.</summary>
+        /// <summary>Everything between two parallels and two meridians. Only one of sphere, geoRectangle, localBox, polygon, corridor is set.</summary>
         [Preserve, JsonProperty("geoRectangle")] public GeoRectangle? GeoRectangle { get; set; }
-        /// <summary>A box along the axes of a local space. Only one of sphere, geoRectangle, localBox is set.</summary>
+        /// <summary>A box along the axes of a local space. Only one of sphere, geoRectangle, localBox, polygon, corridor is set.</summary>
         [Preserve, JsonProperty("localBox")] public LocalBox? LocalBox { get; set; }
+        /// <summary>Everything in some polygons. Only one of sphere, geoRectangle, localBox, polygon, corridor is set.</summary>
+        [Preserve, JsonProperty("polygon")] public PolygonRegion? Polygon { get; set; }
+        /// <summary>Everything within a horizontal distance of some lines, such as a route. Only one of sphere, geoRectangle, localBox, polygon, corridor is set.</summary>
+        [Preserve, JsonProperty("corridor")] public CorridorRegion? Corridor { get; set; }
     }
 
     /// <summary>What a replica may do in its Raft group.</summary>
@@ -1395,6 +1476,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("updateMask")] public FieldMask? UpdateMask { get; set; }
         /// <summary>Names the request, a UUID as text. Empty: see AnchorService.</summary>
         [Preserve, JsonProperty("requestId")] public string RequestId { get; set; } = "";
+        /// <summary>Makes this an upsert: it updates the anchor that has `anchor.alias`, or creates `anchor` as a whole if none has. `anchor` then needs an alias and a pose, and must have no id and no etag. Fails with NOT_FINALIZED until the cluster is finalized.</summary>
+        [Preserve, JsonProperty("allowMissing")] public bool? AllowMissing { get; set; }
     }
 
     /// <summary>Response of UpdateAnchor.</summary>
@@ -1406,6 +1489,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("serving")] public ServingInfo? Serving { get; set; }
         /// <summary>Give it to later reads to see this write on any replica.</summary>
         [Preserve, JsonProperty("sessionToken")] public byte[] SessionToken { get; set; } = Array.Empty<byte>();
+        /// <summary>Set for an upsert: whether it created the anchor. A retry says the same as the first try.</summary>
+        [Preserve, JsonProperty("created")] public bool? Created { get; set; }
     }
 
     /// <summary>Three components along the axes of a frame.</summary>
@@ -1419,6 +1504,13 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("z")] public double Z { get; set; }
     }
 
+    /// <summary>The vertices of a ring or a line.</summary>
+    public sealed class Vertices
+    {
+        /// <summary>Two numbers for each vertex, in the order of GeoJSON: longitude and then latitude in degrees, or x and then y in meters. A latitude is in [-90, 90], and the others are in [-1,000,000, 1,000,000].</summary>
+        [Preserve, JsonProperty("coordinates")] public List<double> Coordinates { get; set; } = new();
+    }
+
     /// <summary>One change of one anchor.</summary>
     public sealed class WatchEvent
     {
@@ -1428,6 +1520,8 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("anchor")] public Anchor? Anchor { get; set; }
         /// <summary>When it happened, by the shard's clock; for EXISTING, when the anchor was last changed.</summary>
         [Preserve, JsonProperty("eventTime")] public DateTimeOffset? EventTime { get; set; }
+        /// <summary>For LEFT, the anchor after the change. Unset if the credential may not see that.</summary>
+        [Preserve, JsonProperty("anchorAfter")] public Anchor? AnchorAfter { get; set; }
     }
 
     /// <summary>What happened to an anchor. To keep a mirror, store the anchor for EXISTING, CREATED, UPDATED and ENTERED, and remove it, if it is there, for DELETED, EXPIRED and LEFT.</summary>
@@ -1435,7 +1529,7 @@ namespace Anchorhold.Api
     {
         /// <summary>Never sent.</summary>
         Unspecified = 0,
-        /// <summary>It is part of the initial contents, and this is its first event.</summary>
+        /// <summary>It is part of the initial contents, or it has changed in a gap on which the watch catches up.</summary>
         Existing = 1,
         /// <summary>It was created.</summary>
         Created = 2,
@@ -1466,17 +1560,21 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("resumeToken")] public string ResumeToken { get; set; } = "";
         /// <summary>Whether responses with events may leave out `resume_token`, which grows with the shards watched. Progress marks have one, and so has a busy stream about every 5 s. Resuming repeats the events that came after the last token.</summary>
         [Preserve, JsonProperty("sparseResumeTokens")] public bool SparseResumeTokens { get; set; }
+        /// <summary>Whether to list anchors again if their changes are not kept any more, instead of failing. The client must then apply `listed`, or it misses removals. Needs the feature `format-10`.</summary>
+        [Preserve, JsonProperty("catchUp")] public bool CatchUp { get; set; }
     }
 
-    /// <summary>One response of Watch, at most 4 MiB. Without events it is a progress mark, sent after 5 s of silence.</summary>
+    /// <summary>One response of Watch, at most 4 MiB. Without events or `listed` it is a progress mark, sent after 5 s of silence.</summary>
     public sealed class WatchResponse
     {
         /// <summary>What happened. Events of one anchor are in order; events of different anchors need not be.</summary>
         [Preserve, JsonProperty("events")] public List<WatchEvent> Events { get; set; } = new();
         /// <summary>Continues after these events. Store it together with their effect. Always set, unless the request has `sparse_resume_tokens`.</summary>
         [Preserve, JsonProperty("resumeToken")] public string ResumeToken { get; set; } = "";
-        /// <summary>Whether EXISTING events may follow in later responses.</summary>
+        /// <summary>Whether EXISTING events may follow in later responses. With `catch_up` it is also set until every change that was acknowledged before the call has been delivered.</summary>
         [Preserve, JsonProperty("existingPending")] public bool ExistingPending { get; set; }
+        /// <summary>With `catch_up`, set on each page of existing anchors.</summary>
+        [Preserve, JsonProperty("listed")] public ListedRange? Listed { get; set; }
     }
 
     /// <summary>The unary methods of the data API, for AnchorholdClient.CallAsync.</summary>
@@ -1488,6 +1586,8 @@ namespace Anchorhold.Api
         public static readonly Method<BatchDeleteAnchorsRequest, BatchDeleteAnchorsResponse> BatchDeleteAnchors = new("/anchorhold.v1.AnchorService/BatchDeleteAnchors", true);
         /// <summary>Reads many anchors. Each item succeeds or fails by itself, and is as fresh as a read of it alone. They are not seen at one moment: of two writes the later one may show and the earlier one not.</summary>
         public static readonly Method<BatchGetAnchorsRequest, BatchGetAnchorsResponse> BatchGetAnchors = new("/anchorhold.v1.AnchorService/BatchGetAnchors", false);
+        /// <summary>Updates or upserts many anchors. Each item succeeds or fails by itself: this is no transaction. Fails with NOT_FINALIZED until the cluster is finalized.</summary>
+        public static readonly Method<BatchUpdateAnchorsRequest, BatchUpdateAnchorsResponse> BatchUpdateAnchors = new("/anchorhold.v1.AnchorService/BatchUpdateAnchors", true);
         /// <summary>Counts the anchors that ListAnchors would list, in all or in groups. Each page covers a range of ids, so add up the pages: a group can be in several. A token for known ids cannot count.</summary>
         public static readonly Method<CountAnchorsRequest, CountAnchorsResponse> CountAnchors = new("/anchorhold.v1.AnchorService/CountAnchors", false);
         /// <summary>Creates an anchor. Once acknowledged it is on disk on a majority of its shard's voters, in different zones while enough zones are up.</summary>
@@ -1504,7 +1604,7 @@ namespace Anchorhold.Api
         public static readonly Method<ListAnchorsRequest, ListAnchorsResponse> ListAnchors = new("/anchorhold.v1.AnchorService/ListAnchors", false);
         /// <summary>Gives an anchor a feature map, in place of the one that it has if it has one. That is a change of the anchor: it gets another etag.</summary>
         public static readonly Method<SetFeatureMapRequest, SetFeatureMapResponse> SetFeatureMap = new("/anchorhold.v1.AnchorService/SetFeatureMap", true);
-        /// <summary>Changes parts of an anchor.</summary>
+        /// <summary>Changes parts of an anchor. With `allow_missing` it is an upsert.</summary>
         public static readonly Method<UpdateAnchorRequest, UpdateAnchorResponse> UpdateAnchor = new("/anchorhold.v1.AnchorService/UpdateAnchor", true);
         /// <summary>Triangulates a landmark map from tracked frames. Stores nothing: give the map to SetFeatureMap. Needs the role contributor. Takes seconds of CPU time, so give one attempt the whole deadline (60 s is ample; without one it gets the node's longest) and do not hedge it. Images need POST. Frames that give no map fail with TOO_LITTLE_MOTION, TOO_FEW_FEATURES or POSES_INCONSISTENT, whose messages an app can show. A busy node answers OVERLOADED.</summary>
         public static readonly Method<BuildMapRequest, BuildMapResponse> BuildMap = new("/anchorhold.v1.LocalizationService/BuildMap", false);
@@ -1578,7 +1678,7 @@ namespace Anchorhold
         public const string TlsRequired = "TLS_REQUIRED";
         /// <summary>There is no anchor with this id, or it has expired: forget the id. A read that may be stale can also miss one that was just made.</summary>
         public const string AnchorNotFound = "ANCHOR_NOT_FOUND";
-        /// <summary>An earlier try of this create succeeded, and the anchor was deleted or has expired since. `anchor_id` names it. Nothing was created again.</summary>
+        /// <summary>An earlier try of this write succeeded, and the anchor was deleted or has expired since. For a create, `anchor_id` names it. Nothing was written again.</summary>
         public const string AnchorDeleted = "ANCHOR_DELETED";
         /// <summary>The anchor has no feature map. `SetFeatureMap` gives it one.</summary>
         public const string FeatureMapNotFound = "FEATURE_MAP_NOT_FOUND";
@@ -1654,11 +1754,11 @@ namespace Anchorhold
         public const string FinalizeImpossible = "FINALIZE_IMPOSSIBLE";
         /// <summary>The cluster cannot be recovered as asked, or needs no recovery: the message says why. Nothing was changed.</summary>
         public const string RecoveryImpossible = "RECOVERY_IMPOSSIBLE";
-        /// <summary>No replica keeps the changes since the resume token any more. Discard what was built from the stream, and watch again with `include_existing` and no token.</summary>
+        /// <summary>No replica keeps the changes since the resume token any more. Resume with `catch_up`, or discard what was built from the stream, and watch again with `include_existing` and no token.</summary>
         public const string ResumeTokenExpired = "RESUME_TOKEN_EXPIRED";
         /// <summary>A region failover may have undone changes that the watch has delivered. Discard what was built from the stream, and watch again with `include_existing` and no token.</summary>
         public const string ResumeTokenLost = "RESUME_TOKEN_LOST";
-        /// <summary>The stream was read too slowly, or its replicas restarted, and the next changes are not kept any more. Discard what was built from it, and watch again with `include_existing` and no token.</summary>
+        /// <summary>The stream was read too slowly, or its replicas restarted, and the next changes are not kept any more. Resume with `catch_up`, or discard what was built from it, and watch again with `include_existing` and no token.</summary>
         public const string WatchFellBehind = "WATCH_FELL_BEHIND";
         /// <summary>The node does not lead the shard and could not forward the request. `leader` names the address of the leader if it is known. Nothing was written.</summary>
         public const string NotLeader = "NOT_LEADER";

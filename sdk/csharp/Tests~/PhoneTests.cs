@@ -93,7 +93,8 @@ static class PhoneTests
         {
             foreach (var reason in new[] { Reasons.ResumeTokenExpired, Reasons.ResumeTokenLost, Reasons.ResumeTokenInvalid, Reasons.WatchFellBehind })
             {
-                Step[] asked = reason is Reasons.ResumeTokenExpired or Reasons.WatchFellBehind ? [Reply("{'features': ['format-9']}")] : [];
+                var isGap = reason is Reasons.ResumeTokenExpired or Reasons.WatchFellBehind;
+                var asked = isGap ? new[] { Reply("{'features': ['format-9']}") } : Array.Empty<Step>();
                 var node = new Node([Stream(Listed("a", false), Ended(reason)), .. asked, Stream(Listed("b", true), Listed("c", false), Ended("SUBJECT_BLOCKED"))]);
                 Equal(new[] { ("a", true), ("a", false), ("bc", true), ("bc", false) }, await States(node.Client()));
                 Equal(new string[2 + asked.Length], node.Requests.Select(it => it.Body["resumeToken"]));

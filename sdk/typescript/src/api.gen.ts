@@ -184,6 +184,38 @@ export interface BatchGetAnchorsResult {
   error?: ItemError;
 }
 
+/** Request of BatchUpdateAnchors. */
+export interface BatchUpdateAnchorsRequest {
+  /** The updates, 1 to 1,000, without request ids of their own. Those of one anchor run in any order. */
+  requests: UpdateAnchorRequest[];
+  /** Names the request, a UUID as text. Empty: see AnchorService. A retry sends the same updates in the same order. */
+  requestId: string;
+  /** Whether to leave everything but id, etag and revision out of the response's anchors. */
+  idsOnly: boolean;
+}
+
+/** Response of BatchUpdateAnchors. */
+export interface BatchUpdateAnchorsResponse {
+  /** One for each update of the request, in that order. */
+  results: BatchUpdateAnchorsResult[];
+  /** Who served. */
+  serving?: ServingInfo;
+  /** Give it to later reads to see these writes on any replica. */
+  sessionToken: Base64;
+  /** Set if the response size that the request named was reached: results from this index on are as with `ids_only`. Their anchors are stored, and BatchGetAnchors gets them. */
+  idsOnlyFrom?: number;
+}
+
+/** What became of one update. */
+export interface BatchUpdateAnchorsResult {
+  /** The anchor as stored. For a retry it is the stored anchor as it is now. Only one of anchor, error is set. */
+  anchor?: Anchor;
+  /** Why it is not known to be updated. ANCHOR_DELETED: an earlier try wrote it, and it is gone since. Only one of anchor, error is set. */
+  error?: ItemError;
+  /** Whether an upsert created the anchor. */
+  created: boolean;
+}
+
 /** Request of BlockSubject. */
 export interface BlockSubjectRequest {
   /** The subject, 1 to 255 bytes. Required. */
@@ -274,6 +306,18 @@ export type Consistency =
   | "CONSISTENCY_LINEARIZABLE"
   | "CONSISTENCY_BOUNDED_STALENESS"
   | "CONSISTENCY_LOCAL";
+
+/** Everything within a horizontal distance of one or more lines. On Earth an edge is the shorter great circle between its ends, and the distance is measured along the WGS84 ellipsoid. */
+export interface CorridorRegion {
+  /** At least one, each of at least 2 vertices. Together they have at most 10,000. */
+  lines: Vertices[];
+  /** The distance in meters, (0, 1,000,000]. An anchor at exactly this distance is inside. */
+  radiusM: number;
+  /** The number of the local space that it lies in, [0, 268,435,455]. Unset means Earth. */
+  localSpace?: number;
+  /** Only these heights. Unset means all. */
+  heights?: HeightBand;
+}
 
 /** Request of CountAnchors. */
 export interface CountAnchorsRequest {
@@ -724,6 +768,16 @@ export interface ListSubjectsResponse {
   nextPageToken: string;
 }
 
+/** A range of ids whose matching anchors one response names in full, each by an EXISTING event or in `unchanged`. Remove every other anchor of the range. The response has no other event in the range. */
+export interface ListedRange {
+  /** Where it begins, included. It compares with ids as text, and need not be an id. */
+  start: string;
+  /** Where it ends, excluded, in the same form. */
+  end: string;
+  /** The ids of the anchors that have not changed since the watch last delivered them, ascending. */
+  unchanged: string[];
+}
+
 /** A box along the axes of a local space. Its faces belong to it. */
 export interface LocalBox {
   /** The corner with the smallest coordinates. Required. */
@@ -1027,6 +1081,22 @@ export interface Observation {
   jpeg?: Base64;
 }
 
+/** Everything in one or more polygons, which may overlap. Edges belong to them, those of holes too. On Earth an edge is straight in longitude and latitude, as in GeoJSON, and may span at most 180 degrees of longitude, except in a ring around a pole. Longitudes beyond ±180 wrap: from 170 to 190 crosses the antimeridian. */
+export interface PolygonRegion {
+  /** At least one. Together they have at most 10,000 vertices, without those that close a ring. */
+  polygons: PolygonRings[];
+  /** The number of the local space that it lies in, [0, 268,435,455]. Unset means Earth. */
+  localSpace?: number;
+  /** Only these heights. Unset means all. */
+  heights?: HeightBand;
+}
+
+/** One polygon. */
+export interface PolygonRings {
+  /** The outer ring, and then the holes, which must lie in it. A ring has at least 3 vertices, in either direction, and may repeat the first at its end. It must not cross or touch itself. */
+  rings: Vertices[];
+}
+
 /** Where something is and how it is turned. Rigid: there is no scale. */
 export interface Pose {
   /** On Earth. Only one of geo, local is set. */
@@ -1079,12 +1149,16 @@ export interface ReadOptions {
 
 /** A part of a space. */
 export interface Region {
-  /** Everything within a distance of a point. Only one of sphere, geoRectangle, localBox is set. */
+  /** Everything within a distance of a point. Only one of sphere, geoRectangle, localBox, polygon, corridor is set. */
   sphere?: Sphere;
-  /** Everything between two parallels and two meridians. Only one of sphere, geoRectangle, localBox is set. */
+  /** Everything between two parallels and two meridians. Only one of sphere, geoRectangle, localBox, polygon, corridor is set. */
   geoRectangle?: GeoRectangle;
-  /** A box along the axes of a local space. Only one of sphere, geoRectangle, localBox is set. */
+  /** A box along the axes of a local space. Only one of sphere, geoRectangle, localBox, polygon, corridor is set. */
   localBox?: LocalBox;
+  /** Everything in some polygons. Only one of sphere, geoRectangle, localBox, polygon, corridor is set. */
+  polygon?: PolygonRegion;
+  /** Everything within a horizontal distance of some lines, such as a route. Only one of sphere, geoRectangle, localBox, polygon, corridor is set. */
+  corridor?: CorridorRegion;
 }
 
 /** What a replica may do in its Raft group. */
@@ -1250,6 +1324,8 @@ export interface UpdateAnchorRequest {
   updateMask?: FieldMask;
   /** Names the request, a UUID as text. Empty: see AnchorService. */
   requestId: string;
+  /** Makes this an upsert: it updates the anchor that has `anchor.alias`, or creates `anchor` as a whole if none has. `anchor` then needs an alias and a pose, and must have no id and no etag. Fails with NOT_FINALIZED until the cluster is finalized. */
+  allowMissing?: boolean;
 }
 
 /** Response of UpdateAnchor. */
@@ -1260,6 +1336,8 @@ export interface UpdateAnchorResponse {
   serving?: ServingInfo;
   /** Give it to later reads to see this write on any replica. */
   sessionToken: Base64;
+  /** Set for an upsert: whether it created the anchor. A retry says the same as the first try. */
+  created?: boolean;
 }
 
 /** Three components along the axes of a frame. */
@@ -1272,6 +1350,12 @@ export interface Vector3 {
   z: number;
 }
 
+/** The vertices of a ring or a line. */
+export interface Vertices {
+  /** Two numbers for each vertex, in the order of GeoJSON: longitude and then latitude in degrees, or x and then y in meters. A latitude is in [-90, 90], and the others are in [-1,000,000, 1,000,000]. */
+  coordinates: number[];
+}
+
 /** One change of one anchor. */
 export interface WatchEvent {
   /** What happened. */
@@ -1280,6 +1364,8 @@ export interface WatchEvent {
   anchor?: Anchor;
   /** When it happened, by the shard's clock; for EXISTING, when the anchor was last changed. */
   eventTime?: Timestamp;
+  /** For LEFT, the anchor after the change. Unset if the credential may not see that. */
+  anchorAfter?: Anchor;
 }
 
 /** What happened to an anchor. To keep a mirror, store the anchor for EXISTING, CREATED, UPDATED and ENTERED, and remove it, if it is there, for DELETED, EXPIRED and LEFT. */
@@ -1307,16 +1393,20 @@ export interface WatchRequest {
   resumeToken: string;
   /** Whether responses with events may leave out `resume_token`, which grows with the shards watched. Progress marks have one, and so has a busy stream about every 5 s. Resuming repeats the events that came after the last token. */
   sparseResumeTokens?: boolean;
+  /** Whether to list anchors again if their changes are not kept any more, instead of failing. The client must then apply `listed`, or it misses removals. Needs the feature `format-10`. */
+  catchUp?: boolean;
 }
 
-/** One response of Watch, at most 4 MiB. Without events it is a progress mark, sent after 5 s of silence. */
+/** One response of Watch, at most 4 MiB. Without events or `listed` it is a progress mark, sent after 5 s of silence. */
 export interface WatchResponse {
   /** What happened. Events of one anchor are in order; events of different anchors need not be. */
   events: WatchEvent[];
   /** Continues after these events. Store it together with their effect. Always set, unless the request has `sparse_resume_tokens`. */
   resumeToken: string;
-  /** Whether EXISTING events may follow in later responses. */
+  /** Whether EXISTING events may follow in later responses. With `catch_up` it is also set until every change that was acknowledged before the call has been delivered. */
   existingPending: boolean;
+  /** With `catch_up`, set on each page of existing anchors. */
+  listed?: ListedRange;
 }
 
 /** The request and the response of each method. The administrator's are untyped. */
@@ -1388,6 +1478,7 @@ export interface Methods {
   BatchCreateAnchors: [BatchCreateAnchorsRequest, BatchCreateAnchorsResponse];
   BatchDeleteAnchors: [BatchDeleteAnchorsRequest, BatchDeleteAnchorsResponse];
   BatchGetAnchors: [BatchGetAnchorsRequest, BatchGetAnchorsResponse];
+  BatchUpdateAnchors: [BatchUpdateAnchorsRequest, BatchUpdateAnchorsResponse];
   CountAnchors: [CountAnchorsRequest, CountAnchorsResponse];
   CreateAnchor: [CreateAnchorRequest, CreateAnchorResponse];
   DeleteAnchor: [DeleteAnchorRequest, DeleteAnchorResponse];
@@ -1480,6 +1571,7 @@ export const METHODS = {
   BatchCreateAnchors: ["v1.AnchorService", "write"],
   BatchDeleteAnchors: ["v1.AnchorService", "write"],
   BatchGetAnchors: ["v1.AnchorService", "read"],
+  BatchUpdateAnchors: ["v1.AnchorService", "write"],
   CountAnchors: ["v1.AnchorService", "read"],
   CreateAnchor: ["v1.AnchorService", "write"],
   DeleteAnchor: ["v1.AnchorService", "write"],
