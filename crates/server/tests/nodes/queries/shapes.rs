@@ -51,7 +51,7 @@ async fn a_shape_waits_for_the_finalization_and_then_fences_a_watch_and_binds_it
     let page_token = anchors.list_anchors(list.clone()).await.unwrap().into_inner().next_page_token;
     let other = v1::ListAnchorsRequest { region: fence(20.002), page_token, ..list };
     let refused = anchors.list_anchors(other).await.unwrap_err();
-    assert_eq!(reason_of(&refused), Some(Reason::PageTokenInvalid));
+    assert_eq!(reason_of(&refused), Some(Reason::PageTokenMismatch));
     let resumed = v1::WatchRequest { resume_token: stream.token.clone(), ..watch };
     Stream::open(&cluster, 0, &key, resumed.clone()).await.unwrap();
     let other = v1::WatchRequest { region: fence(20.002), ..resumed };
