@@ -10,7 +10,7 @@
 //! | [`Presence`] | anchors that are created and deleted: reads, lists, nearest neighbours | O(n log n + queries · anchors) |
 //! | [`expiry`] | anchors that expire | O(n log n) |
 //! | [`sessions`] | reads of sessions | O(n) |
-//! | [`upserts`] | the upserts, deletes and reads of one alias | as [`wgl`], but near O(n²) where versions are known |
+//! | [`upserts`] | the upserts, deletes and reads of one alias | as [`wgl`], exponential only in the calls without a version |
 //! | [`watch`] | the events of watchers | O(n log n + starts · writes) |
 //! | [`app`] | an app's maps, audiences and resolves | O(n + reads · writes of one map) |
 //! | `revocation` | calls with revoked credentials | O(n) |

@@ -30,22 +30,13 @@ pub fn upserted(value: u64, is_created: bool) -> Effect {
 
 /// Judges all calls on an alias that nobody had before them.
 pub fn check(mut calls: Vec<AliasCall>) -> Verdict {
-    // A write took effect after all earlier revisions of its anchor. With that as its start, the search
-    // tries the right order first: sixteen overlapping writes have too many.
+    // The writes of one anchor follow its revisions. Sixteen that overlap have too many other orders to try.
     calls.sort_by(|one, other| one.written.cmp(&other.written));
-    for at in 1..calls.len() {
-        let id = |call: &AliasCall| call.written.as_ref().map(|(id, _)| id.clone());
-        if id(&calls[at]).is_some() && id(&calls[at]) == id(&calls[at - 1]) {
-            let earliest_ns = calls[at - 1].step.start_ns + 1;
-            let step = &mut calls[at].step;
-            step.start_ns = step.start_ns.max(earliest_ns);
-            if step.end_ns < step.start_ns {
-                return Verdict::Violation;
-            }
-        }
-    }
+    let id = |at: usize| calls[at].written.as_ref().map(|(id, _)| id);
+    let earlier = |at: usize| at.checked_sub(1).filter(|it| id(at).is_some() && id(*it) == id(at));
+    let follows: Vec<_> = (0..calls.len()).map(earlier).collect();
     let steps: Vec<_> = calls.iter().map(|call| call.step).collect();
-    wgl::check(&steps, Some(ABSENT), STEPS_MAX)
+    wgl::check_ordered(&steps, &follows, Some(ABSENT), STEPS_MAX)
 }
 
 #[cfg(test)]
@@ -64,8 +55,13 @@ mod tests {
 
     #[test]
     fn one_of_concurrent_upserts_creates_the_anchor() {
-        let read = vec![call(200, 210, Effect::Read(16), None)];
-        assert_eq!(check([race(), read].concat()), Verdict::Linearizable);
+        let unanswered = call(0, u64::MAX, Effect::Write(17), None);
+        for (value, verdict) in
+            [(16, Verdict::Linearizable), (17, Verdict::Linearizable), (15, Verdict::Violation)]
+        {
+            let others = vec![unanswered.clone(), call(200, 210, Effect::Read(value), None)];
+            assert_eq!(check([race(), others].concat()), verdict, "{value}");
+        }
         assert_eq!(check(race()[1..4].to_vec()), Verdict::Violation, "nobody has created it");
     }
 

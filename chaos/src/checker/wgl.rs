@@ -69,8 +69,17 @@ pub enum Verdict {
 /// Searches for an order. `initial` is what the register holds in the beginning, `None` if that is
 /// not known; `steps_max` bounds the search.
 pub fn check(steps: &[Step], initial: Option<u64>, steps_max: u64) -> Verdict {
-    let mut search = Search::new(steps);
-    search.run(initial, steps_max)
+    check_ordered(steps, &[], initial, steps_max)
+}
+
+/// As [`check`], where step `i` must take effect after step `follows[i]`, if that is given.
+pub fn check_ordered(
+    steps: &[Step],
+    follows: &[Option<usize>],
+    initial: Option<u64>,
+    steps_max: u64,
+) -> Verdict {
+    Search::new(steps).run(follows, initial, steps_max)
 }
 
 /// A list of calls and returns in the order of time, doubly linked so that an operation can be taken
@@ -126,7 +135,7 @@ impl<'a> Search<'a> {
         Self { steps, entries, due, taken, dead_ends: HashSet::new() }
     }
 
-    fn run(&mut self, initial: Option<u64>, steps_max: u64) -> Verdict {
+    fn run(&mut self, follows: &[Option<usize>], initial: Option<u64>, steps_max: u64) -> Verdict {
         let mut state = initial;
         let mut stack: Vec<(usize, Option<u64>)> = Vec::new();
         let mut place = self.entries[HEAD].after;
@@ -137,7 +146,9 @@ impl<'a> Search<'a> {
             let is_at_end = place == NONE || !self.entries[place].is_call;
             if !is_at_end {
                 let step = self.entries[place].step;
-                if let Some(next) = apply(self.steps[step].what, state)
+                let earlier = follows.get(step).copied().flatten();
+                if earlier.is_none_or(|it| self.taken[it / 64] & (1 << (it % 64)) != 0)
+                    && let Some(next) = apply(self.steps[step].what, state)
                     && self.is_new(step, next)
                 {
                     stack.push((place, state));

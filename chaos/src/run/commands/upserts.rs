@@ -23,6 +23,8 @@ use crate::workload::make_account;
 
 const CLIENTS: u64 = 16;
 const SHARDS: u32 = 4;
+/// Calls for one upsert until it counts as unknown. Each unknown one doubles the checker's search.
+const TRIES_MAX: usize = 3;
 
 /// One client's calls on one alias.
 struct Caller<'a> {
@@ -121,7 +123,13 @@ impl Caller<'_> {
     async fn race(mut self, request: v1::UpdateAnchorRequest, deletes: bool) -> Self {
         let value = request.anchor.as_ref().map_or(ABSENT, value_of);
         let start_ns = self.run.clock.now_ns();
-        let first = self.client.update_anchor(request.clone()).await.ok();
+        let mut first = None;
+        for _ in 0..TRIES_MAX {
+            first = self.client.update_anchor(request.clone()).await.ok();
+            if first.is_some() {
+                break;
+            }
+        }
         match &first {
             Some(reply) => {
                 let own = reply.anchor.as_ref().filter(|anchor| value_of(anchor) == value);
