@@ -46,6 +46,13 @@ pub enum Effect {
         /// Not found.
         expected: u64,
     },
+    /// Finds any value but one, and stores another.
+    Overwrite {
+        /// Not found.
+        unless: u64,
+        /// Stored.
+        value: u64,
+    },
 }
 
 /// What a search came to.
@@ -62,8 +69,17 @@ pub enum Verdict {
 /// Searches for an order. `initial` is what the register holds in the beginning, `None` if that is
 /// not known; `steps_max` bounds the search.
 pub fn check(steps: &[Step], initial: Option<u64>, steps_max: u64) -> Verdict {
-    let mut search = Search::new(steps);
-    search.run(initial, steps_max)
+    check_ordered(steps, &[], initial, steps_max)
+}
+
+/// As [`check`], where step `i` must take effect after step `follows[i]`, if that is given.
+pub fn check_ordered(
+    steps: &[Step],
+    follows: &[Option<usize>],
+    initial: Option<u64>,
+    steps_max: u64,
+) -> Verdict {
+    Search::new(steps).run(follows, initial, steps_max)
 }
 
 /// A list of calls and returns in the order of time, doubly linked so that an operation can be taken
@@ -119,7 +135,7 @@ impl<'a> Search<'a> {
         Self { steps, entries, due, taken, dead_ends: HashSet::new() }
     }
 
-    fn run(&mut self, initial: Option<u64>, steps_max: u64) -> Verdict {
+    fn run(&mut self, follows: &[Option<usize>], initial: Option<u64>, steps_max: u64) -> Verdict {
         let mut state = initial;
         let mut stack: Vec<(usize, Option<u64>)> = Vec::new();
         let mut place = self.entries[HEAD].after;
@@ -130,7 +146,9 @@ impl<'a> Search<'a> {
             let is_at_end = place == NONE || !self.entries[place].is_call;
             if !is_at_end {
                 let step = self.entries[place].step;
-                if let Some(next) = apply(self.steps[step].what, state)
+                let earlier = follows.get(step).copied().flatten();
+                if earlier.is_none_or(|it| self.taken[it / 64] & (1 << (it % 64)) != 0)
+                    && let Some(next) = apply(self.steps[step].what, state)
                     && self.is_new(step, next)
                 {
                     stack.push((place, state));
@@ -205,6 +223,7 @@ fn apply(what: Effect, state: Option<u64>) -> Option<Option<u64>> {
         (Effect::CompareAndSet { expected, value }, Some(held)) => {
             (expected == held).then_some(Some(value))
         }
+        (Effect::Overwrite { unless, value }, _) => (state != Some(unless)).then_some(Some(value)),
         (Effect::Refused { .. }, None) => Some(None),
         (Effect::Refused { expected }, Some(held)) => (expected != held).then_some(state),
     }

@@ -127,8 +127,8 @@ reasons! {
         "There is no anchor with this id, or it has expired: forget the id. A read that may be stale can \
          also miss one that was just made.";
     AnchorDeleted = "ANCHOR_DELETED", NotFound, Change,
-        "An earlier try of this create succeeded, and the anchor was deleted or has expired since. \
-         `anchor_id` names it. Nothing was created again.";
+        "An earlier try of this write succeeded, and the anchor was deleted or has expired since. \
+         For a create, `anchor_id` names it. Nothing was written again.";
     FeatureMapNotFound = "FEATURE_MAP_NOT_FOUND", NotFound, Change,
         "The anchor has no feature map. `SetFeatureMap` gives it one.";
     AccountNotFound = "ACCOUNT_NOT_FOUND", NotFound, Change,
@@ -224,14 +224,15 @@ reasons! {
          was changed.";
 
     ResumeTokenExpired = "RESUME_TOKEN_EXPIRED", OutOfRange, Reread,
-        "No replica keeps the changes since the resume token any more. Discard what was built from the \
-         stream, and watch again with `include_existing` and no token.";
+        "No replica keeps the changes since the resume token any more. Resume with `catch_up`, or discard \
+         what was built from the stream, and watch again with `include_existing` and no token.";
     ResumeTokenLost = "RESUME_TOKEN_LOST", FailedPrecondition, Reread,
         "A region failover may have undone changes that the watch has delivered. Discard what was built \
          from the stream, and watch again with `include_existing` and no token.";
     WatchFellBehind = "WATCH_FELL_BEHIND", ResourceExhausted, Reread,
         "The stream was read too slowly, or its replicas restarted, and the next changes are not kept any \
-         more. Discard what was built from it, and watch again with `include_existing` and no token.";
+         more. Resume with `catch_up`, or discard what was built from it, and watch again with \
+         `include_existing` and no token.";
 
     NotLeader = "NOT_LEADER", Unavailable, Retry,
         "The node does not lead the shard and could not forward the request. `leader` names the \

@@ -1,4 +1,4 @@
-//! Requests to watch.
+//! Requests to watch, and what a page of the responses removes.
 
 use std::sync::Arc;
 
@@ -27,6 +27,8 @@ pub struct WatchSpec {
     pub resume_token: Option<ResumeToken>,
     /// Whether responses with events may leave out the resume token.
     pub sparse_resume_tokens: bool,
+    /// Whether keys whose changes are not kept any more are listed again.
+    pub catch_up: bool,
     /// What resume tokens must be encoded for.
     pub query: QueryHash,
 }
@@ -52,6 +54,7 @@ pub fn watch_from_wire(
         include_existing,
         resume_token,
         sparse_resume_tokens,
+        catch_up,
     } = request;
     let filter = filter.filter(|filter| *filter != v1::Filter::default());
     let list = v1::ListAnchorsRequest { space, region, filter, ..Default::default() };
@@ -92,6 +95,15 @@ pub fn watch_from_wire(
         include_existing,
         resume_token: ResumeToken::decode(&resume_token, query)?,
         sparse_resume_tokens,
+        catch_up,
         query,
     })
+}
+
+impl v1::ListedRange {
+    /// Whether a copy must drop the anchor with this id, before it applies the response's events.
+    pub fn removes(&self, id: &str) -> bool {
+        (self.start.as_str()..self.end.as_str()).contains(&id)
+            && self.unchanged.binary_search_by(|it| it.as_str().cmp(id)).is_err()
+    }
 }

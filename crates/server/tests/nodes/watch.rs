@@ -29,7 +29,7 @@ pub(crate) struct Stream {
     responses: Streaming<v1::WatchResponse>,
     events: VecDeque<v1::WatchEvent>,
     /// Of the last response.
-    token: String,
+    pub(crate) token: String,
 }
 
 impl Stream {
@@ -59,7 +59,7 @@ impl Stream {
         tokio::time::timeout(PATIENCE, next).await.unwrap()
     }
 
-    async fn next(&mut self) -> (Type, String) {
+    pub(crate) async fn next(&mut self) -> (Type, String) {
         let (kind, anchor) = self.try_next().await.unwrap();
         (kind, anchor.id)
     }
@@ -234,11 +234,11 @@ async fn never_leaves_a_gap_without_an_error(cluster: &Cluster) {
     )
     .unwrap();
     let mut token = spec.resume_token.unwrap();
-    let (range, position) = token.spans()[0];
-    token.set(range, Some(WatchPosition { incarnation: 0, ..position }));
+    let (range, position) = token.positions.spans()[0];
+    token.positions.set(range, Some(WatchPosition { incarnation: 0, ..position }));
     let reason = failure(cluster, &key, resuming(&token.encode(spec.query))).await;
     assert_eq!(reason, Some(Reason::ResumeTokenLost));
-    token.set(anchorhold_model::KeyRange::FULL, Some(position));
+    token.positions.set(anchorhold_model::KeyRange::FULL, Some(position));
     let reason = failure(cluster, &key, resuming(&token.encode(spec.query))).await;
     assert_eq!(reason, Some(Reason::ResumeTokenInvalid), "it names other accounts' keys");
 }
@@ -368,7 +368,7 @@ async fn watches_that_share_a_poll_miss_nothing_and_advance_without_events() {
             .unwrap()
             .resume_token
             .unwrap();
-            if token.spans().iter().all(|(_, position)| position.revision == revision) {
+            if token.positions.spans().iter().all(|(_, position)| position.revision == revision) {
                 break;
             }
         }

@@ -42,6 +42,7 @@ from anchorhold._resolver import Resolver
 from anchorhold._store import FolderStore
 from anchorhold._types import (
     Accuracy,
+    Along,
     Anchor,
     AnchorPage,
     AnchorRef,
@@ -51,6 +52,7 @@ from anchorhold._types import (
     FeatureMapSummary,
     Filter,
     GeoPose,
+    Inside,
     LatLon,
     Link,
     LocalPose,
@@ -66,19 +68,22 @@ from anchorhold._types import (
     Token,
     by_alias,
 )
-from anchorhold._watch import Event, Watch
+from anchorhold._updates import AnchorUpdate, Upserted
+from anchorhold._watch import Event, ListedRange, Watch
 
 __version__ = "0.9.0"
 
 __all__ = [
     "Accuracy",
     "AliasExists",
+    "Along",
     "AlreadyExists",
     "Anchor",
     "AnchorDeleted",
     "AnchorNotFound",
     "AnchorPage",
     "AnchorRef",
+    "AnchorUpdate",
     "AnchorholdError",
     "AsyncClient",
     "AsyncResolver",
@@ -109,10 +114,12 @@ __all__ = [
     "GeoPose",
     "HostProgress",
     "Hosted",
+    "Inside",
     "InvalidArgument",
     "LatLon",
     "Link",
     "LinkedAnchor",
+    "ListedRange",
     "LocalPose",
     "LocalXY",
     "Localization",
@@ -140,6 +147,7 @@ __all__ = [
     "Transform",
     "Unauthenticated",
     "Unavailable",
+    "Upserted",
     "Watch",
     "by_alias",
     "landmark_map",

@@ -9,6 +9,7 @@ from anchorhold import _check
 from anchorhold._anchor_calls import AnchorCalls, RequestId, _written
 from anchorhold._calls import Calls
 from anchorhold._credential import Credential, TokenSource
+from anchorhold._format import has_format
 from anchorhold._localization_calls import LocalizationCalls
 from anchorhold._nodes import Nodes
 from anchorhold._query_calls import QueryCalls
@@ -75,6 +76,13 @@ class Client(LocalizationCalls, AnchorCalls, QueryCalls, TokenCalls):
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._calls.transport.nodes.addresses()})"
+
+    def has_format(self, format: int) -> bool:
+        """Whether the cluster is finalized for this data format, or for a later one.
+
+        A cluster keeps its format, so a node is asked only until it has said yes.
+        """
+        return has_format(self._calls.transport, _check.integer("format", format))
 
     def session(
         self,

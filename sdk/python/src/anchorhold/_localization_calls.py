@@ -7,6 +7,7 @@ from anchorhold import _check, _floor, _hosting, _jpeg, _localization, _localize
 from anchorhold._anchor_calls import AnchorCalls, RequestId, _written
 from anchorhold._errors import FailedPrecondition
 from anchorhold._floor import GivenFloor, Required
+from anchorhold._format import has_format
 from anchorhold._hosting import Axes, Frame, Hosted, HostProgress
 from anchorhold._localization import Array, Camera, DescriptorKind, Localization, Transform
 from anchorhold._types import (
@@ -114,7 +115,7 @@ class LocalizationCalls(AnchorCalls):
     ) -> Localization:
         """A caller that `checks_floor` itself gets an answer before the cluster is finalized."""
         # Release 0.8.0 would ignore it, and trust the anchors of other floors.
-        if request.floor and not self.has_format(_floor.FORMAT):
+        if request.floor and not has_format(self._calls.transport, _floor.FORMAT):
             if not checks_floor:
                 raise FailedPrecondition(
                     "floor cannot be used until the upgrade is finalized: upgrade all nodes, then "
