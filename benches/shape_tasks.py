@@ -81,14 +81,23 @@ def compare_borders(cluster: Demo, address: str, sql: Any, path: Path) -> None:
             copy.write_row([number, f"SRID=4326;POINT({x} {y})"])
     for index in "(place)", "((place::geography))":
         sql.execute(f"create index on places using gist {index}")
-    selected, differing = 0, []
+    selected, unclear, differing = 0, 0, []
     for number, country in enumerate(countries):
         shapes = {"inside": inside(country), "along": along(country[0][0], BORDER_RADIUS_M)}
         for name, shape in shapes.items():
             one = task(api, sql, name, "places", shape)
             selected += len(one.expected)
-            if one.ask() != one.expected:
+            found = set(map(asset, api.anchors(region=shape[0])))
+            others = found.symmetric_difference(one.expected)
+            if name == "inside" and others:
+                # Within 1e-12 degrees of an edge, PostGIS rounds, and contradicts itself.
+                disjoint = shape[1].replace("st_intersects", "st_disjoint")
+                rows = sql.execute(f"select asset from places where {shape[1]} = {disjoint}")
+                unclear += len(others)
+                others -= {row[0] for row in rows}
+            if others:
                 differing.append(f"{name} feature {number}")
     print(f"{len(countries)} borders, {len(places)} anchors: PostGIS selects {selected} in all")
     if differing:
         sys.exit(f"these answers differ: {', '.join(differing)}")
+    print(f"Anchorhold selects the same, except {unclear} on which PostGIS contradicts itself")

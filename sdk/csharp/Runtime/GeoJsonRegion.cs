@@ -85,7 +85,7 @@ namespace Anchorhold
 
         private static JToken Member(JToken parent, string name) => Optional(parent, name) ?? throw Mistake(parent, $"have \"{name}\"");
 
-        private static IEnumerable<JToken> Items(JToken list) => list as JArray ?? throw Mistake(list, "be an array");
+        private static JArray Items(JToken list) => list as JArray ?? throw Mistake(list, "be an array");
 
         private static ArgumentException Mistake(JToken at, string expected) => new($"{("geoJson." + at.Path).TrimEnd('.')} must {expected}");
     }
