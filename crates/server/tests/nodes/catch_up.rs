@@ -7,6 +7,7 @@ use anchorhold_model::{ShardDescriptor, Timestamp};
 use anchorhold_proto::admin_v1::backup_service_client::BackupServiceClient;
 use anchorhold_proto::admin_v1::cluster_service_client::ClusterServiceClient;
 use anchorhold_proto::convert::{time_to_wire, watch_from_wire};
+use anchorhold_proto::query::Dialect;
 use anchorhold_proto::v1::WatchEventType as Type;
 use anchorhold_proto::v1::token_service_client::TokenServiceClient;
 use anchorhold_proto::v1::watch_service_client::WatchServiceClient;
@@ -110,7 +111,8 @@ impl Consumer {
     /// Changes its resume token. It must be of an API key of the first account.
     fn change_token(&mut self, cluster: &Cluster, change: impl FnOnce(&mut ResumeToken)) {
         let cluster_id = core(cluster, 0).host.identity().cluster_id;
-        let spec = watch_from_wire(cluster_id, 1, None, None, self.request.clone()).unwrap();
+        let request = self.request.clone();
+        let spec = watch_from_wire(cluster_id, 1, None, None, Dialect::Current, request).unwrap();
         let mut token = spec.resume_token.unwrap();
         change(&mut token);
         self.request.resume_token = token.encode(spec.query);
