@@ -103,6 +103,14 @@ impl Shape {
         Ok(Self { surface, outline, prepared })
     }
 
+    /// How many vertices it was given with. A test may have to look at all of them.
+    pub fn vertices(&self) -> usize {
+        match &self.outline {
+            Outline::Polygons(polygons) => polygons.iter().flatten().map(Vec::len).sum(),
+            Outline::Corridor { lines, .. } => lines.iter().map(Vec::len).sum(),
+        }
+    }
+
     /// Whether a point lies in the shape or on its edge. A pole has every longitude.
     pub fn contains(&self, point: Vertex) -> bool {
         match &self.prepared {

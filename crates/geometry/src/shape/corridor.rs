@@ -9,6 +9,7 @@ use nalgebra::Vector3;
 
 use super::box_tree::{Bounds, BoxTree, Step, around};
 use super::{ShapeError, Side, Surface, Vertex, check_coordinates, describe};
+use crate::geo_point::FLATTENING;
 
 /// Just below the ellipsoid's smallest radius of curvature and just above its largest, in meters.
 const CURVATURE_RADII_M: [f64; 2] = [6_335_000.0, 6_400_000.0];
@@ -62,16 +63,25 @@ impl Corridor {
 
     pub(super) fn contains(&self, vertex: Vertex) -> bool {
         let point = lift(self.surface, vertex);
-        self.any_near(point, self.outer, &mut |nearest, chord| match self.surface {
-            Surface::Plane => chord <= self.radius_m,
-            Surface::Earth if chord <= self.inner => true,
-            Surface::Earth => {
+        if self.surface == Surface::Plane {
+            return self.any_near(point, self.outer, &mut |_, chord| chord <= self.radius_m);
+        }
+        // A geodesic is slow, and all edges may be near the radius. So only the nearest one gets it.
+        let (position, mut least, mut best) = (on_ellipsoid(point), f64::INFINITY, None);
+        let is_certain = self.any_near(point, self.outer, &mut |nearest, chord| {
+            let gap = (on_ellipsoid(nearest) - position).norm_squared();
+            if gap < least {
+                (least, best) = (gap, Some(nearest));
+            }
+            chord <= self.inner
+        });
+        is_certain
+            || best.is_some_and(|nearest| {
                 let longitude = nearest.y.atan2(nearest.x).to_degrees();
                 let latitude = nearest.z.atan2(nearest.x.hypot(nearest.y)).to_degrees();
                 let nearest = Point::new(longitude, latitude);
                 Geodesic.distance(Point::from(vertex), nearest) <= self.radius_m
-            }
-        })
+            })
     }
 
     /// Judges a ball around the box.
@@ -143,6 +153,12 @@ fn lift(surface: Surface, [x, y]: Vertex) -> Vector3<f64> {
     }
     let ((sin_x, cos_x), (sin_y, cos_y)) = (x.to_radians().sin_cos(), y.to_radians().sin_cos());
     Vector3::new(cos_y * cos_x, cos_y * sin_x, sin_y)
+}
+
+/// The point of the ellipsoid that has a normal, in semi-major axes.
+fn on_ellipsoid(normal: Vector3<f64>) -> Vector3<f64> {
+    let scaled = Vector3::new(normal.x, normal.y, normal.z * (1.0 - FLATTENING).powi(2));
+    scaled / scaled.dot(&normal).sqrt()
 }
 
 impl Edge {

@@ -4,12 +4,17 @@ use geo::coordinate_position::{CoordPos, coord_pos_relative_to_ring};
 use geo::{Coord, Intersects as _, Line, LineString, Rect};
 
 use super::box_tree::{Bounds, BoxTree, Step, around, overlap};
-use super::{ShapeError, Side, Surface, Vertex, check_coordinates, crossing, describe};
+use super::{
+    ShapeError, Side, Surface, VERTICES_MAX, Vertex, check_coordinates, crossing, describe,
+};
 
 /// What is added to a longitude to meet a ring on Earth, in degrees.
 const TURNS_DEG: [f64; 5] = [0.0, 360.0, -360.0, 720.0, -720.0];
 /// A ring is moved by whole turns so that it begins within ±360 degrees. It must stay within this.
 const LONGITUDE_DEG_MAX: f64 = 720.0;
+/// Boxes of edges that the check of all holes may test. A vertex of a real border takes about 30, and one
+/// among long slanted edges two for each edge.
+const HOLE_BOXES_MAX: usize = 200 * VERTICES_MAX;
 
 pub(super) struct Polygons {
     turns: &'static [f64],
@@ -35,7 +40,7 @@ impl Polygons {
     pub(super) fn new(surface: Surface, given: &[Vec<Vec<Vertex>>]) -> Result<Self, ShapeError> {
         let is_earth = surface == Surface::Earth;
         let turns = if is_earth { &TURNS_DEG[..] } else { &TURNS_DEG[..1] };
-        let mut polygons = Vec::new();
+        let (mut polygons, mut boxes) = (Vec::new(), 0);
         for (number, rings) in given.iter().enumerate() {
             let at_fault = |ring: usize, problem: String| ShapeError {
                 part: format!("polygons[{number}].rings[{ring}]"),
@@ -45,7 +50,7 @@ impl Polygons {
             let outer = Ring::new(surface, first).map_err(|problem| at_fault(0, problem))?;
             let mut holes = Vec::new();
             for (at, vertices) in rings.iter().enumerate().skip(1) {
-                let hole = Ring::hole(surface, vertices, &outer, turns);
+                let hole = Ring::hole(surface, vertices, &outer, turns, &mut boxes);
                 holes.push(hole.map_err(|problem| at_fault(at, problem))?);
             }
             holes.sort_by(|a, b| a.west().total_cmp(&b.west()));
@@ -139,28 +144,38 @@ impl Ring {
         given: &[Vertex],
         outer: &Self,
         turns: &[f64],
+        boxes: &mut usize,
     ) -> Result<Self, String> {
         let hole = Self::new(surface, given)?;
-        let is_outside = |&[x, y]: &Vertex| {
+        for (at, &[x, y]) in given.iter().enumerate() {
             let x = if surface == Surface::Earth { x % 360.0 } else { x };
-            turns.iter().all(|turn| outer.side([[x + turn, y]; 2]) == Side::Outside)
-        };
-        match given.iter().position(is_outside) {
-            Some(at) => Err(format!("is a hole, but {} is outside ring 0", describe(given, at))),
-            None => Ok(hole),
+            let mut points = turns.iter().map(|turn| [[x + turn, y]; 2]);
+            if points.all(|point| outer.counted_side(point, boxes) == Side::Outside) {
+                return Err(format!("is a hole, but {} is outside ring 0", describe(given, at)));
+            }
+            if HOLE_BOXES_MAX < *boxes {
+                let problem = "is a hole among too many long edges of ring 0: simplify the shape";
+                return Err(problem.to_owned());
+            }
         }
+        Ok(hole)
     }
 
     fn west(&self) -> f64 {
         self.edges.bounds()[0][0]
     }
 
-    /// A run of edges whose box misses the area winds around it as the line between the run's ends does.
-    /// So the ring that is tested has only a few vertices.
     fn side(&self, area: Bounds<2>) -> Side {
+        self.counted_side(area, &mut 0)
+    }
+
+    /// A run of edges whose box misses the area winds around it as the line between the run's ends does.
+    /// So the ring that is tested has only a few vertices. Adds the boxes that it tests to `boxes`.
+    fn counted_side(&self, area: Bounds<2>, boxes: &mut usize) -> Side {
         let (rect, is_point) = (Rect::new(area[0], area[1]), area[0] == area[1]);
         let mut reduced: Vec<Coord> = Vec::with_capacity(32);
         let meets_edge = self.edges.walk(&mut |bounds, edges| {
+            *boxes += 1;
             let [start, end] = [edges.start, edges.end].map(|at| Coord::from(self.vertices[at]));
             if overlap(bounds, &area) {
                 if 1 < edges.len() {

@@ -84,6 +84,28 @@ fn a_corridor_takes_the_short_way_across_the_antimeridian_and_over_a_pole() {
 }
 
 #[test]
+fn the_nearest_edge_on_the_ellipsoid_decides_for_a_corridor() {
+    // The eastern edge is nearer in degrees, but 1,000.8 m away, and the northern one 999.9 m.
+    let line = [[0.008_99, -1.0], [0.008_99, 0.009_043], [-0.008, 0.009_043]];
+    let shape = corridor(Surface::Earth, &line, 1_000.0).unwrap();
+    check(&shape, &[[0.0, 0.0]], &[[0.0, -0.000_002]]);
+}
+
+#[test]
+fn holes_are_refused_if_their_check_would_compare_every_vertex_with_every_edge() {
+    let teeth = (0..2_000).map(f64::from).flat_map(|x| [[x, 0.0], [x + 1e5, 1e5]]);
+    let comb = Vec::from_iter(teeth.chain([[2e5, 1e5], [2e5, -1.0], [0.0, -1.0]]));
+    let circle = star([0.0, 0.0], &vec![9e5; 4_000]);
+    let with_holes = |outer: &[Vertex]| {
+        let holes = (0..1_400).map(|at| square([9e4 + 2.0 * f64::from(at), 10.0], 1.0).to_vec());
+        let rings = [outer.to_vec()].into_iter().chain(holes).collect();
+        Shape::new(Surface::Plane, Outline::Polygons(vec![rings])).map(|it| it.vertices())
+    };
+    assert_eq!(with_holes(&circle), Ok(9_600));
+    assert!(with_holes(&comb).unwrap_err().problem.contains("too many long edges"));
+}
+
+#[test]
 fn a_bad_outline_is_refused_with_its_position() {
     let refusal = |shape: Result<Shape, ShapeError>| shape.unwrap_err().to_string();
     let bow_tie = [[0.0, 0.0], [0.0, 0.0], [2.0, 2.0], [2.0, 0.0], [0.0, 2.0]];
