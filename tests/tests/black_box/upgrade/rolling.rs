@@ -180,7 +180,8 @@ impl Upgrade {
         for (state, count) in [("new", "created"), ("used", "updated")] {
             let rows = format!("alias,latitude,longitude,state\npump,7,8,{state}\n");
             std::fs::write(terminal.cluster().data_dir().join("pump.csv"), rows).unwrap();
-            let line = format!("import pump.csv --column alias=alias --update --endpoint {endpoint}");
+            let line =
+                format!("import pump.csv --column alias=alias --update --endpoint {endpoint}");
             assert_eq!(terminal.json(&line)[count], 1);
         }
         let client = client(vec![endpoint.to_owned()], &terminal.api_key).await;
