@@ -9,7 +9,7 @@ use anchorhold_proto::convert::{alias_ref, anchor_update_from_wire};
 use anchorhold_proto::v1::AccessRole::{Contributor, Owner};
 use anchorhold_proto::v1::batch_update_anchors_result::Result as Item;
 use anchorhold_proto::v1::token_service_client::TokenServiceClient;
-use anchorhold_proto::{Reason, ReceivedFailure, admin_v1, v1};
+use anchorhold_proto::{Reason, ReceivedFailure, SessionToken, admin_v1, v1};
 use anchorhold_server::coordinator::RoutedWrite;
 use anchorhold_server::core::Core;
 use futures::future::join_all;
@@ -371,6 +371,39 @@ async fn at_the_quota_an_upsert_updates_and_does_not_create() {
         cluster.update_batch(&key, batch(2), 2).await,
         ["updated", "updated", "QUOTA_EXCEEDED"]
     );
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_the_quota_an_upsert_that_lost_a_race_updates_and_its_retry_is_answered() {
+    let mut cluster = Cluster::start(1).await;
+    let key = cluster.account("one", 2).await;
+    let race = |alias| vec![item(upsert(alias, 1)), item(upsert(alias, 2))];
+    assert_eq!(cluster.update_batch(&key, race("a"), 1).await, ["created", "updated"]);
+    let quota = Some(admin_v1::Quota { anchors: Some(2), ..Default::default() });
+    let limit = admin_v1::SetQuotaRequest { account: ACCOUNT.0, quota, ..Default::default() };
+    cluster.accounts(0).set_quota(limit).await.unwrap();
+    assert_eq!(cluster.update_batch(&key, race("b"), 2).await, ["created", "updated"]);
+    let before = cluster.all_anchors(&key).await;
+    for (alias, id) in [("a", 1), ("b", 2)] {
+        assert_eq!(cluster.update_batch(&key, race(alias), id).await, ["created", "updated"]);
+    }
+    assert_eq!(cluster.all_anchors(&key).await, before);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_session_of_an_upsert_that_updates_covers_its_alias() {
+    let mut cluster = Cluster::start_with(1, merging::by_hand).await;
+    let key = cluster.account("one", 1).await;
+    cluster.upsert(&key, upsert("door", 1)).await.unwrap();
+    split_off_aliases(&splitting::core(&cluster, 0)).await;
+    let reply = eventually("the upsert is settled", || async {
+        cluster.anchors(0, &key).update_anchor(upsert("door", 2)).await.ok()
+    });
+    let session = SessionToken::decode(&reply.await.into_inner().session_token).unwrap();
+    let aliases = KeyRange::of_aliases(ACCOUNT);
+    assert_ne!(session.demand(&aliases, 1), SessionToken::default().demand(&aliases, 1));
     cluster.stop_all().await;
 }
 

@@ -12,6 +12,8 @@
 //! pinned first, and the next attempt begins only when that target has rejected this one for good.
 //! A retry starts at the first attempt, and so follows the same path.
 
+use std::collections::BTreeMap;
+
 use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::alias::upsert_digest;
 use anchorhold_model::{
@@ -217,7 +219,9 @@ impl Upserts<'_> {
             (it.operation, AliasStep::PinUpsert { slot, digest, anchor: it.holder })
         });
         let steps: Vec<_> = steps.collect();
-        let (pinned, _) = self.aliases().take_pins(steps).await;
+        let (pinned, written) = self.aliases().take_pins(steps).await;
+        // So that the session finds the anchor by its alias, also if another client has created it.
+        self.contributions.merge(&written);
         let pinned = self.go_on(attempts, pinned).into_iter();
         pinned.map(|(attempt, holder)| Attempt { holder, ..attempt }).collect()
     }
@@ -245,15 +249,40 @@ impl Upserts<'_> {
         let (attempts, writes): (Vec<Attempt>, Vec<_>) = routed.unzip();
         let (outcomes, written) = quota::write_all(call, writes).await;
         self.note(&attempts, &written);
-        let mut beaten = Vec::new();
+        let (mut beaten, mut refused) = (Vec::new(), Vec::new());
         for (attempt, outcome) in attempts.into_iter().zip(outcomes) {
             let is_taken = outcome.as_ref().is_err_and(|it| it.reason == Reason::AliasExists);
             if is_taken && attempt.is_held_by_hidden {
                 self.finish(&attempt, Err(visibility::alias_of_hidden()));
             } else if is_taken || outcome.as_ref().is_ok_and(needs_other_target) {
                 beaten.push(attempt);
+            } else if let Err(failure @ Failure { reason: Reason::QuotaExceeded, .. }) = outcome {
+                refused.push((attempt, failure));
             } else {
                 self.finish(&attempt, outcome);
+            }
+        }
+        if !refused.is_empty() {
+            beaten.extend(self.beaten_among(refused).await);
+        }
+        beaten
+    }
+
+    /// A quota refuses a write before any shard can tell that it is beaten. Returns the attempts whose
+    /// alias has another holder than their pin, and ends the others with their refusal.
+    async fn beaten_among(&mut self, refused: Vec<(Attempt, Failure)>) -> Vec<Attempt> {
+        let (mut pins, mut unread, mut beaten) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for (attempt, failure) in refused {
+            pins.insert(attempt.item, (attempt.holder, failure));
+            unread.push(Attempt { holder: None, ..attempt });
+        }
+        for attempt in self.find_holders(unread).await {
+            match pins.remove(&attempt.item) {
+                Some((holder, _)) if holder != attempt.holder => {
+                    beaten.push(Attempt { holder, ..attempt });
+                }
+                Some((_, failure)) => self.finish(&attempt, Err(failure)),
+                None => self.finish(&attempt, Err(lost())),
             }
         }
         beaten
