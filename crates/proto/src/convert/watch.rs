@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anchorhold_model::{Space, Viewer};
+use anchorhold_model::{Key, Space, Viewer};
 use prost::Message;
 
 use super::Scope;
@@ -35,7 +35,8 @@ pub struct WatchSpec {
 
 /// Checks a request to watch the anchors of an account within the caller's scope. Tokens are bound to
 /// the cluster too: one that was restored from a backup has the same accounts, but other revisions. If the
-/// expression searches within text, they are bound to the `dialect`, which decides what it matches.
+/// expression searches within text, they are bound to the `dialect`, which decides what it matches. A
+/// token of the other dialect has expired, unless the watch catches up: then all anchors are listed whole.
 ///
 /// # Errors
 /// [`FieldError`] with a path within the request.
@@ -77,14 +78,17 @@ pub fn watch_from_wire(
     if dialect == Dialect::Current {
         list.filter.use_current_dialect().map_err(|error| error.within("filter"))?;
     }
+    let mut relisted = None;
     if list.filter.expression.as_ref().is_some_and(|it| it.condition().searches_text()) {
         let mut other = QueryHash::of("Watch without accents", account, &conditions);
         if dialect == Dialect::Current {
             std::mem::swap(&mut query, &mut other);
         }
-        if matches!(ResumeToken::decode(&resume_token, other), Ok(Some(_))) {
+        let old = ResumeToken::decode(&resume_token, other).ok().flatten();
+        relisted = old.map(|old| ResumeToken { unlisted: Some(Key::FIRST), ..old });
+        if relisted.is_some() && !catch_up {
             let problem = "the cluster's upgrade has changed what the expression's search matches: \
-                           watch again with `include_existing` and no token";
+                           resume with `catch_up`, or watch again with `include_existing` and no token";
             return Err(FieldError::because(Reason::ResumeTokenExpired, "resume_token", problem));
         }
     }
@@ -93,7 +97,10 @@ pub fn watch_from_wire(
         region: list.region,
         filter: FilterSpec { scope, viewer, ..list.filter },
         include_existing,
-        resume_token: ResumeToken::decode(&resume_token, query)?,
+        resume_token: match relisted {
+            None => ResumeToken::decode(&resume_token, query)?,
+            Some(token) => Some(token),
+        },
         sparse_resume_tokens,
         catch_up,
         query,

@@ -407,6 +407,33 @@ async fn catching_up_needs_the_same_incarnation_and_a_finalized_cluster() {
     cluster.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_search_within_text_catches_up_with_what_finalizing_makes_it_match() {
+    let mut cluster = start(1).await;
+    cluster.unfinalize().await;
+    let key = cluster.account("app", 1).await;
+    let mut made = Vec::new();
+    for name in ["Zurich", "Zürich"] {
+        let properties = [("name".to_owned(), name.to_owned())].into();
+        let anchor = v1::Anchor { properties, ..geo(47.0, 8.0, 0.0) };
+        made.push(cluster.put(&key, anchor).await.unwrap());
+    }
+    let expression = "properties.name:'zurich'".to_owned();
+    let filter = Some(v1::Filter { expression, ..Default::default() });
+    let mut consumer = Consumer::new(&key, v1::WatchRequest { filter, ..Default::default() });
+    consumer.request.catch_up = false;
+    consumer.catch_up(&cluster).await;
+    assert_eq!(consumer.whole, ids(&made[..1]));
+
+    crate::token_defaults::finalize(&cluster).await;
+    (consumer.request.catch_up, consumer.request.include_existing) = (true, false);
+    consumer.catch_up(&cluster).await;
+    assert_eq!(consumer.whole, ids(&made));
+    consumer.catch_up(&cluster).await;
+    assert_eq!(consumer.pages, []);
+    cluster.stop_all().await;
+}
+
 fn shards(cluster: &Cluster) -> Vec<ShardDescriptor> {
     let mut shards = Vec::from_iter(core(cluster, 0).catalog().shards.values().cloned());
     shards.sort_by_key(|shard| shard.range.start);
