@@ -31,7 +31,7 @@ pub(crate) async fn page(
     grouping: &Grouping,
     deadline: &Deadline,
 ) -> Result<CountPage, Failure> {
-    let (mut page, mut ranges) = (CountPage::default(), salvageable(core, query.ranges()));
+    let (mut page, mut ranges) = (CountPage::default(), salvageable(core, query.cover(core)));
     let router = Router { core, read: &query.read, deadline };
     let (end_by, mut reroutings) = (core.deadline(deadline.remaining() / 2), rounds(deadline));
     // A shard that stops early wastes the work of those after it. One that reads few rows hardly does.

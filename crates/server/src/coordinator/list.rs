@@ -23,6 +23,11 @@ use crate::protocol::{ListQuery, Served};
 
 /// Shards that one listing asks at once, at most: each takes one of a node's places for scans.
 const WAVE_SHARDS_MAX: usize = 8;
+/// Tests of a shape times its vertices that a task may do without leaving the runtime: a few milliseconds
+/// if each test has to look at every edge.
+const EDGE_TESTS_MAX: usize = 100_000;
+/// About how many cells a covering tests.
+const COVERING_TESTS: usize = 200;
 
 /// What to list.
 #[derive(Clone, Debug)]
@@ -62,6 +67,22 @@ pub struct Page {
 }
 
 impl PageQuery {
+    /// Whether so many tests of its region could hold up other tasks, such as Raft's heartbeats.
+    pub(super) fn is_slow(&self, tests: usize) -> bool {
+        let Some(RegionSpec::Shape(spec)) = &self.region else { return false };
+        EDGE_TESTS_MAX < tests.saturating_mul(spec.shape.vertices())
+    }
+
+    /// Does work that tests its region so many times, off the runtime if that is slow.
+    pub(super) fn run_tests<T>(&self, core: &Core, tests: usize, work: impl FnOnce() -> T) -> T {
+        if self.is_slow(tests) { core.offload.blocking(work) } else { work() }
+    }
+
+    /// [`Self::ranges`], for a region that may be a large shape.
+    pub(crate) fn cover(&self, core: &Core) -> Vec<KeyRange> {
+        self.run_tests(core, COVERING_TESTS, || self.ranges())
+    }
+
     /// The keys that can hold an answer, ascending and disjoint.
     pub fn ranges(&self) -> Vec<KeyRange> {
         let account = self.account;
@@ -171,7 +192,7 @@ impl Core {
     async fn page_before(&self, query: &PageQuery, end: Option<Key>, deadline: &Deadline) -> Page {
         let mut page = Page::default();
         let mut ranges =
-            within(&salvageable(self, query.ranges()), KeyRange { end, ..KeyRange::FULL });
+            within(&salvageable(self, query.cover(self)), KeyRange { end, ..KeyRange::FULL });
         let begun = ranges.first().map(|range| range.start);
         // Where few anchors pass, a page ends in time with what it has, if only with how far it came.
         let reserve = deadline.remaining() / 2;

@@ -39,7 +39,7 @@ pub(crate) async fn page(
     let router = Router { core, read: &query.read, deadline };
     let mut reroutings = rounds(deadline);
     loop {
-        let (mut page, mut ranges) = (OrderedPage::default(), salvageable(core, query.ranges()));
+        let (mut page, mut ranges) = (OrderedPage::default(), salvageable(core, query.cover(core)));
         while !ranges.is_empty() {
             match ask_wave(router, query, (order, after), &mut ranges, &mut page).await {
                 Ok(()) => {}

@@ -33,7 +33,7 @@ use super::{PageQuery, scoped_page};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::protocol::Served;
-use crate::shard::follow::{Cursor, Interest, Polled, Polls, cut};
+use crate::shard::follow::{Cursor, FILTERED_CHANGES_MAX, Interest, Polled, Polls, cut};
 
 /// Bytes of events after which a response takes no further batch.
 const RESPONSE_BYTES: usize = 512 << 10;
@@ -47,7 +47,8 @@ pub(crate) struct Watcher {
     polls: Arc<Polls>,
     /// Which anchors count.
     scope: PageQuery,
-    interest: Interest,
+    /// `None` for a large shape, whose tests would hold up the other watches of a poll.
+    interest: Option<Interest>,
     /// The keys that can hold them, ascending and disjoint.
     ranges: Vec<KeyRange>,
     query: QueryHash,
@@ -99,8 +100,8 @@ impl Watcher {
             read: linearizable(),
             passes_over: false,
         };
-        let (keys, ranges) = (KeyRange::of_account(account), scope.ranges());
         let core = polls.core();
+        let (keys, ranges) = (KeyRange::of_account(account), scope.cover(core));
         let resumed = resume_token.as_ref().map(|it| it.positions.clone()).unwrap_or_default();
         let (mut token, goal) = match resume_token {
             Some(token) => resume(core, (&keys, &ranges), token, catch_up, deadline).await?,
@@ -116,7 +117,8 @@ impl Watcher {
         let last_token_time = sparse_resume_tokens.then(|| core.clock.monotonic());
         Ok(Self {
             polls,
-            interest: events::interest(scope.clone()),
+            interest: (!scope.is_slow(2 * FILTERED_CHANGES_MAX))
+                .then(|| events::interest(scope.clone())),
             scope,
             ranges,
             query,
@@ -280,7 +282,7 @@ impl Watcher {
         for cursor in wanted {
             self.open.entry(cursor).or_insert_with(|| {
                 // A page of existing anchors waits for the positions.
-                let interest = (!is_pending).then(|| Arc::clone(&self.interest));
+                let interest = self.interest.clone().filter(|_| !is_pending);
                 let polled = Arc::clone(&self.polls).next(cursor, interest);
                 let (answer, poll) = abortable(polled.map(move |polled| (cursor, polled)).boxed());
                 self.answers.push(answer);
@@ -316,10 +318,10 @@ impl Watcher {
             }
         };
         let damaged = || Failure::new(Reason::Internal, "a change cannot be decoded");
-        for change in batch.changes().ok_or_else(damaged)? {
-            let Some(event) = events::of_change(&self.scope, batch.after.expired, change) else {
-                continue;
-            };
+        let (changes, expired) = (batch.changes().ok_or_else(damaged)?, batch.after.expired);
+        let found = changes.iter().filter_map(|it| events::of_change(&self.scope, expired, it));
+        let collect = || Vec::from_iter(found);
+        for event in self.scope.run_tests(self.polls.core(), 2 * changes.len(), collect) {
             if self.token.has_listed(event.anchor.id.key()) {
                 events.push(&event);
             } else if let Some(page) = &mut self.page {

@@ -14,7 +14,7 @@ use anchorhold_proto::{Failure, Reason, WatchPosition};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-pub(crate) use self::polls::{Interest, Polls};
+pub(crate) use self::polls::{FILTERED_CHANGES_MAX, Interest, Polls};
 use super::{changes, millis};
 use crate::core::routes::RouteTable;
 use crate::core::{Core, regions};

@@ -227,7 +227,7 @@ async fn by_region(
         read: spec.read,
         passes_over: true,
     };
-    let ranges = query.ranges();
+    let ranges = query.cover(&call.core);
     let mut page = call.core.page(&query, &call.deadline).await;
     let truncated = spec.limit < page.anchors.len();
     page.anchors.truncate(spec.limit);

@@ -19,7 +19,7 @@ use crate::core::Core;
 /// How long a watch's position may lag behind changes that do not concern it.
 const PROGRESS_TIME: Duration = Duration::from_secs(1);
 /// A larger batch wakes every watch, so that many tasks share the filtering.
-const FILTERED_CHANGES_MAX: usize = 64;
+pub(crate) const FILTERED_CHANGES_MAX: usize = 64;
 
 /// Whether a change may give a watch an event.
 pub(crate) type Interest = Arc<dyn Fn(&Change) -> bool + Send + Sync>;

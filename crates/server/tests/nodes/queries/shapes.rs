@@ -73,8 +73,12 @@ async fn a_shape_past_its_limit_is_refused_and_a_large_one_counts_as_many_watche
     let lines = vec![v1::Vertices { coordinates: vec![0.0; 20_000] }];
     let longest = v1::CorridorRegion { lines, radius_m: 1.0, ..Default::default() };
     let heavy = v1::WatchRequest { region: Some(longest.into()), ..Default::default() };
-    let _open = Stream::open(&cluster, 0, &key, heavy.clone()).await.unwrap();
+    let mut open = Stream::open(&cluster, 0, &key, heavy.clone()).await.unwrap();
     let refused = Stream::open(&cluster, 0, &key, heavy).await.err().unwrap();
     assert_eq!(reason_of(&refused), Some(Reason::Overloaded), "it counts as 101 watches");
+    // So many tests of so large a shape are done off the runtime.
+    create(&cluster, &key, vec![geo(0.0, 0.000_1, 0.0); 8]).await;
+    let inside = create(&cluster, &key, vec![geo(0.0, 0.000_001, 0.0)]).await.remove(0).id;
+    assert_eq!(open.next().await, (Type::Created, inside));
     cluster.stop_all().await;
 }
