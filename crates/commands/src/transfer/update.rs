@@ -248,7 +248,7 @@ impl Updater<'_> {
                     }
                 }
             }
-            let mut again = Vec::new();
+            let (mut again, mut failure) = (Vec::new(), None);
             let errors = writes::update_all(self.client, requests, self.parallel).await?;
             for ((at, map_of), error) in sent.into_iter().zip(errors) {
                 match error {
@@ -261,11 +261,15 @@ impl Updater<'_> {
                     {
                         again.push(at)
                     }
-                    Some(error) => return Err(error).context(format!("line {}", rows[at].line)),
+                    Some(error) => failure = failure.or(Some((error, rows[at].line))),
                 }
             }
+            // Also after a failure: the next run would take the updated rows for outdated ones.
             let maps: Vec<_> = maps.into_iter().map(|(row, id)| self.set_map(row, id)).collect();
             stream::iter(maps).buffered(self.parallel.max(1)).try_collect::<()>().await?;
+            if let Some((error, line)) = failure {
+                return Err(error).context(format!("line {line}"));
+            }
             if again.is_empty() {
                 return Ok(outcomes);
             }

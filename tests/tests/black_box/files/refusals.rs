@@ -73,6 +73,35 @@ async fn an_export_comes_back_with_its_maps_and_is_doubled_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_updated_row_gets_its_map_although_another_row_of_its_batch_fails() {
+    let cluster = shared().await;
+    let mut shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
+    shell.json("import -", b"alias,lat,lon\ndoor,1,2\nsign,1,2\n");
+    let change = |number: u8| {
+        fs::write(shell.directory.path().join("map"), [number; 1_000]).unwrap();
+        shell.json("anchor map put alias:door map --format=orb/1", b"");
+        shell.json(
+            &format!("anchor update alias:sign --expire-time 209{number}-01-01T00:00:00Z"),
+            b"",
+        );
+        shell.json(&format!("anchor update alias:door --tag take-{number}"), b"")
+    };
+    let exported = change(1);
+    shell.json("export all.ndjson", b"");
+    assert_ne!(change(2)["feature_map"], exported["feature_map"]);
+
+    // A contributor may not bring the sign's expiry forward.
+    let token = shell.json("token create ann --role contributor --search --maps", b"");
+    shell.api_key = token["token"].as_str().unwrap().to_owned();
+    let refused = shell.command("import all.ndjson --update --overwrite").output().unwrap();
+    let words = String::from_utf8(refused.stderr).unwrap();
+    assert!(!refused.status.success() && words.contains("needs the role owner"), "{words}");
+    let door = shell.run("anchor get alias:door", b"", 0).0;
+    let hash = exported["feature_map"]["sha256"].as_str().unwrap();
+    assert!(door.contains("take-1") && door.contains(hash), "{door}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_export_of_another_cluster_needs_no_flag_although_the_account_has_its_number() {
     let cluster = shared().await;
     let mut shells = Vec::new();
