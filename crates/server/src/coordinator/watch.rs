@@ -340,6 +340,11 @@ async fn fetch_page(core: &Core, scope: &PageQuery, keys: KeyRange) -> Result<He
     let is_confined = query.filter.scope.is_some();
     let deadline = core.deadline(PAGE_TIME);
     let page = Box::pin(scoped_page(core, &mut query, keys.end, is_confined, &deadline)).await;
+    // Such a node lists only the shards that it can salvage, and a consumer would remove the others' anchors.
+    if core.host.fenced_by().is_some() {
+        let message = "this node is fenced by a region failover: resume the watch at another one";
+        return Err(Failure::new(Reason::NodeStopping, message));
+    }
     match page.failure {
         Some((_, failure)) => Err(failure),
         None => Ok(HeldPage::new(keys, page)),
