@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_model::{AccountNumber, Alias, AliasStep, KeyRange, OperationId, RequestId, Write};
-use anchorhold_proto::convert::{alias_ref, anchor_update_from_wire};
+use anchorhold_model::{
+    AccountNumber, Alias, AliasStep, KeyRange, OperationId, RequestId, Timestamp, Write,
+};
+use anchorhold_proto::convert::{alias_ref, anchor_update_from_wire, time_to_wire};
 use anchorhold_proto::v1::AccessRole::{Contributor, Owner};
 use anchorhold_proto::v1::batch_update_anchors_result::Result as Item;
 use anchorhold_proto::v1::token_service_client::TokenServiceClient;
@@ -22,6 +24,10 @@ use crate::privacy::{self, texts};
 use crate::{json, merging, splitting};
 
 const ACCOUNT: AccountNumber = AccountNumber(1);
+
+fn in_a_minute(cluster: &Cluster) -> prost_types::Timestamp {
+    time_to_wire(Timestamp(splitting::core(cluster, 0).clock.wall().0 + 60_000))
+}
 
 /// An upsert with its number as request id and as property. An alias always has the same place.
 fn upsert(alias: &str, number: u32) -> v1::UpdateAnchorRequest {
@@ -214,8 +220,7 @@ async fn an_upsert_finds_a_restored_anchor_and_replaces_an_expired_one() {
     cluster.delete_alias(&key, "door").await;
     let restore = v1::BatchCreateAnchorsRequest { keep_ids: true, ..saved.clone().into() };
     cluster.anchors(0, &key).batch_create_anchors(restore).await.unwrap();
-    let in_a_minute = std::time::SystemTime::now() + Duration::from_secs(60);
-    let expiring = with(upsert("door", 2), |it| it.expire_time = Some(in_a_minute.into()));
+    let expiring = with(upsert("door", 2), |it| it.expire_time = Some(in_a_minute(&cluster)));
     assert_eq!(cluster.upsert(&key, expiring).await, Ok((false, Some(2))));
     assert_eq!(cluster.upsert(&key, upsert("door", 1)).await, Ok((true, Some(2))));
     cluster.pass(Duration::from_secs(61));
@@ -334,8 +339,7 @@ async fn a_token_upserts_only_what_it_may_create_and_change() {
     assert_eq!(reason(taken), Reason::AliasExists);
     assert_eq!(cluster.upsert(&bob, upsert("secret", 3)).await, Ok((false, None)));
 
-    let soon = std::time::SystemTime::now() + Duration::from_secs(60);
-    let expiring = with(upsert("public", 6), |it| it.expire_time = Some(soon.into()));
+    let expiring = with(upsert("public", 6), |it| it.expire_time = Some(in_a_minute(&cluster)));
     let contributor = cluster.token(&key, terms("cy", Contributor)).await.unwrap();
     assert_eq!(cluster.upsert(&contributor, expiring).await, Err(Reason::PermissionDenied));
     let here = with(upsert("new", 7), |it| it.pose = geo(1.0, 2.0, 0.0).pose);
