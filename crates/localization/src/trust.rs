@@ -1,18 +1,21 @@
 //! Decides whether an accepted pose is safe to show, or is weak, or may be one repeat off on a pattern.
 //!
-//! One frame of wallpaper fits every repeat, so the inliers cannot tell. The decision rests on the
-//! user pointing the camera at the anchor: a pose that is one repeat off puts it outside the image or
-//! at its edge, and the same pose shifted by a repeat faces it better.
+//! One frame of wallpaper fits every repeat, so the inliers cannot tell. If the user points the
+//! camera at the anchor, a pose that is one repeat off puts it outside the image or at its edge, and the
+//! same pose shifted by a repeat faces it better. But the user may point at a copy, so among repeats
+//! the pose must also recognize something unique.
 //!
 //! Not here: refusing poses (`localize`). A pose that is not trusted is still returned.
 
 mod image_repeats;
 mod keypoint_grid;
 pub(crate) mod repeats;
+mod unique;
 
 use nalgebra::{Isometry3, Translation3, Vector3};
 
 use self::keypoint_grid::KeypointGrid;
+use self::unique::Repeat;
 use crate::pose::median;
 use crate::random::scattered;
 use crate::{Camera, FeatureKind, Localization, PreparedMap, Query, check_tracked_frame};
@@ -40,9 +43,12 @@ const SAMPLE_MAX: usize = 1_024;
 const RADIUS_SHARE: f64 = 0.01;
 /// A shifted pose is a rival if it recognizes this share of what the pose does, beyond chance.
 const RIVAL_SUPPORT_MIN: f64 = 0.35;
-/// Beyond this share of the anchor's distance a repeat is seen from another angle, so less is asked.
+/// With this share it is a repeat. Beyond this share of the anchor's distance a repeat is seen from
+/// another angle, so each one is a rival.
+const REPEAT_SUPPORT_MIN: f64 = 0.1;
 const FAR_SHIFT_SHARE: f64 = 0.25;
-const FAR_RIVAL_SUPPORT_MIN: f64 = 0.1;
+/// Shifts within this share of the anchor's distance are one repeat.
+const SAME_SHIFT_SHARE: f64 = 0.005;
 /// A rival must exceed chance by this many standard deviations of the two counts.
 const CHANCE_SIGMAS: f64 = 2.0;
 /// Chance is measured at these multiples of a shift. They miss the repeats of a pattern, but along
@@ -95,7 +101,7 @@ pub enum Doubt {
     /// A pose one repeat away fits the image too.
     #[error(
         "the pattern repeats, and the pose could be one repeat off: point the camera straight at \
-         the anchor, from closer by or with something unique in view"
+         the anchor, with something unique in view"
     )]
     Repeats,
     /// The frame fails [`check_tracked_frame`].
@@ -136,7 +142,7 @@ impl Trust {
         } else if !recognizes_enough(query, map, found) {
             Some(Doubt::LookAlike)
         } else if is_in_view(query, map, found) {
-            (!sight.beats_rivals(found, &sample(map), target(map), true)).then_some(Doubt::Repeats)
+            (!sight.beats_rivals(found, true)).then_some(Doubt::Repeats)
         } else {
             Some(Doubt::OutOfView)
         };
@@ -183,7 +189,7 @@ pub(crate) fn recognizes_enough(query: &Query, map: &PreparedMap, found: &Locali
 /// Whether the image also fits the pose when that is shifted by a repeat.
 pub(crate) fn has_repeat(query: &Query, map: &PreparedMap, found: &Localization) -> bool {
     let sight = Sight { query, map, camera: query.camera() };
-    !sight.beats_rivals(found, &sample(map), target(map), false)
+    !sight.beats_rivals(found, false)
 }
 
 /// Whether an anchor at this pixel counts as in view.
@@ -205,6 +211,11 @@ fn is_in_center(camera: &Camera, [x, y]: [f64; 2], share: f64) -> bool {
 fn refined_camera(query: &Query, found: &Localization) -> Camera {
     let refined = query.camera().refined(found.focal_length_px, found.principal_point_px);
     refined.unwrap_or_else(|_| query.camera().clone())
+}
+
+/// The pose from which the map appears moved by `shift`.
+fn shifted(pose: &Isometry3<f64>, shift: Vector3<f64>) -> Isometry3<f64> {
+    Translation3::from(-shift) * pose
 }
 
 fn sample(map: &PreparedMap) -> Vec<usize> {
@@ -255,13 +266,14 @@ impl Sight<'_> {
         self.pixel(pose, point).is_some_and(|pixel| is_in_center(self.camera, pixel, share))
     }
 
-    fn grid(&self) -> KeypointGrid {
+    /// Finds those of `pixels` that are within this share of the image's longer side.
+    fn grid_of(&self, pixels: impl Iterator<Item = [f64; 2]>, radius_share: f64) -> KeypointGrid {
         let size_px = [self.camera.width(), self.camera.height()];
-        KeypointGrid::new(self.keypoints(), size_px, self.radius_px())
+        KeypointGrid::new(pixels, size_px, radius_share * self.side_px())
     }
 
-    fn radius_px(&self) -> f64 {
-        RADIUS_SHARE * f64::from(self.camera.width().max(self.camera.height()))
+    fn side_px(&self) -> f64 {
+        f64::from(self.camera.width().max(self.camera.height()))
     }
 
     fn keypoints(&self) -> impl Iterator<Item = [f64; 2]> {
@@ -269,8 +281,7 @@ impl Sight<'_> {
     }
 
     fn may_be_look_alike(&self, found: &Localization) -> bool {
-        let close_px =
-            ALIKED_CLOSE_SHARE * f64::from(self.camera.width().max(self.camera.height()));
+        let close_px = ALIKED_CLOSE_SHARE * self.side_px();
         let is_close = |&&(keypoint, landmark): &&(usize, usize)| {
             let [u, v] = self.query.features().keypoints()[keypoint].map(f64::from);
             let pixel = self.pixel(&found.anchor_from_camera, self.map.position(landmark));
@@ -296,47 +307,25 @@ impl Sight<'_> {
         covered as f64 / self.query.features().len() as f64
     }
 
-    /// Whether the pose faces `target` clearly better than each shifted pose that fits the image too.
-    /// Unless the user `is_pointing` at it, there must be no such pose.
-    fn beats_rivals(
-        &self,
-        found: &Localization,
-        sample: &[usize],
-        target: Vector3<f64>,
-        is_pointing: bool,
-    ) -> bool {
-        let pose = &found.anchor_from_camera;
-        let shifted = |shift: Vector3<f64>| Translation3::from(-shift) * pose;
-        let facing_deg = |pose: &Isometry3<f64>| {
-            pose.inverse_transform_point(&target.into()).coords.angle(&Vector3::z()).to_degrees()
-        };
-        let is_weak = found.inliers.len() < WEAK_INLIERS;
-        let beaten_deg = facing_deg(pose) + facing_deg(pose).max(FACING_MARGIN_DEG);
+    /// Whether the pose faces the anchor clearly better than each shifted pose that fits the image too,
+    /// and recognizes something that they do not. Unless the user `is_pointing` at the anchor, there must
+    /// be no such pose.
+    fn beats_rivals(&self, found: &Localization, is_pointing: bool) -> bool {
         let Self { query, map, camera } = *self;
-        let mut shifts = image_repeats::find(query, map, camera, found, sample, self.radius_px());
+        let (pose, sample) = (&found.anchor_from_camera, sample(map));
+        let radius_px = RADIUS_SHARE * self.side_px();
+        let mut shifts = image_repeats::find(query, map, camera, found, &sample, radius_px);
         shifts.extend(map.repeats());
-        // A pattern that repeats to one side is taken to repeat to the other, where it may be too far
-        // or too oblique to be recognized.
-        let is_faced = |shift: Vector3<f64>| facing_deg(&shifted(shift)) <= beaten_deg;
-        shifts.retain(|shift| is_weak || !is_pointing || is_faced(*shift) || is_faced(-shift));
         if shifts.is_empty() {
             return true;
         }
-        let grid = self.grid();
+        let grid = self.grid_of(self.keypoints(), RADIUS_SHARE);
         let support = |shift: Vector3<f64>| {
-            let in_view = self.project(&shifted(shift), sample.iter().copied());
-            in_view.iter().filter(|seen| self.is_recognized(seen, &grid)).count() as f64
+            let in_view = self.project(&shifted(pose, shift), sample.iter().copied());
+            in_view.iter().filter_map(|seen| self.keypoint_of(seen, &grid)).count() as f64
         };
         let own = support(Vector3::zeros());
-        let distance_m = (pose.translation.vector - target).norm();
-        let is_rival = |shift: Vector3<f64>| {
-            let share_min = if FAR_SHIFT_SHARE * distance_m < shift.norm() {
-                FAR_RIVAL_SUPPORT_MIN
-            } else if is_weak {
-                WEAK_RIVAL_SUPPORT_MIN
-            } else {
-                RIVAL_SUPPORT_MIN
-            };
+        let fits = |shift: Vector3<f64>, share_min: f64| {
             let rival = support(shift);
             // Chance is taken to explain at most half of the pose's own support.
             let exceeds = |chance: f64| {
@@ -345,11 +334,52 @@ impl Sight<'_> {
             };
             exceeds(0.0) && CONTROL_SHIFTS.iter().all(|times| exceeds(support(shift * *times)))
         };
-        !shifts.into_iter().any(|shift| is_rival(shift) || is_rival(-shift))
+        let (is_weak, target) = (found.inliers.len() < WEAK_INLIERS, target(map));
+        let distance_m = (pose.translation.vector - target).norm();
+        let is_rival = |shift: Vector3<f64>| {
+            let share_min = if FAR_SHIFT_SHARE * distance_m < shift.norm() {
+                REPEAT_SUPPORT_MIN
+            } else if is_weak {
+                WEAK_RIVAL_SUPPORT_MIN
+            } else {
+                RIVAL_SUPPORT_MIN
+            };
+            fits(shift, share_min)
+        };
+        let facing_deg = |pose: &Isometry3<f64>| {
+            pose.inverse_transform_point(&target.into()).coords.angle(&Vector3::z()).to_degrees()
+        };
+        let beaten_deg = facing_deg(pose) + facing_deg(pose).max(FACING_MARGIN_DEG);
+        let is_faced = |shift: Vector3<f64>| facing_deg(&shifted(pose, shift)) <= beaten_deg;
+        let both_ways = || shifts.iter().flat_map(|shift| [*shift, -shift]);
+        let mut has_rival = false;
+        for shift in both_ways() {
+            // A pattern that repeats to one side is taken to repeat to the other, where it may be too far
+            // or too oblique to be recognized.
+            let is_unbeaten = is_weak || !is_pointing || is_faced(shift) || is_faced(-shift);
+            if (is_unbeaten || !has_rival) && is_rival(shift) {
+                if is_unbeaten {
+                    return false;
+                }
+                has_rival = true;
+            }
+        }
+        if !has_rival {
+            return true;
+        }
+        let mut repeats = Vec::<Repeat>::new();
+        for shift in both_ways() {
+            let is_new = |it: &Repeat| SAME_SHIFT_SHARE * distance_m < (it.shift - shift).norm();
+            if repeats.iter().all(is_new) && fits(shift, REPEAT_SUPPORT_MIN) {
+                repeats.push(Repeat { shift, is_strong: fits(shift, RIVAL_SUPPORT_MIN) });
+            }
+        }
+        unique::has_patch(self, &grid, pose, &repeats)
     }
 
-    fn is_recognized(&self, &(landmark, pixel): &Projection, grid: &KeypointGrid) -> bool {
+    /// The keypoint by which a landmark is recognized.
+    fn keypoint_of(&self, &(landmark, pixel): &Projection, grid: &KeypointGrid) -> Option<usize> {
         let (seen, mapped) = (self.query.descriptors(), self.map.index().targets());
-        grid.near(pixel).any(|keypoint| seen.unlikeness(keypoint, mapped, landmark) < 1.0)
+        grid.near(pixel).find(|keypoint| seen.unlikeness(*keypoint, mapped, landmark) < 1.0)
     }
 }

@@ -22,6 +22,8 @@ const NOISE_MAX: f64 = 4.0;
 pub struct Wall {
     tile: Texture,
     tile_m: [f64; 2],
+    /// A square around the origin, and its side in meters.
+    poster: Option<(Texture, f64)>,
 }
 
 impl Wall {
@@ -33,7 +35,14 @@ impl Wall {
     /// A wall whose pattern repeats after this width and height, each at least 0.1 m.
     pub fn wallpaper(seed: u64, tile_m: [f64; 2]) -> Self {
         let size = tile_m.map(|side| side * TEXTURE_SCALE);
-        Self { tile: Texture::paint(size, [1.0; 3], scramble(seed)), tile_m }
+        Self { tile: Texture::paint(size, [1.0; 3], scramble(seed)), tile_m, poster: None }
+    }
+
+    /// The same wall with a square picture of at least 0.1 m around the origin, which does not repeat.
+    #[must_use]
+    pub fn with_poster(self, seed: u64, side_m: f64) -> Self {
+        let picture = Texture::paint([side_m * TEXTURE_SCALE; 2], [1.0; 3], scramble(!seed));
+        Self { poster: Some((picture, side_m)), ..self }
     }
 
     /// What `camera` sees, row by row, with two samples a pixel. Its axes are x right, y down.
@@ -43,9 +52,15 @@ impl Wall {
         let sample = |x: f64, y: f64| {
             let ray = wall_from_camera * camera.unproject([x, y])?;
             let at = (ray.z < 0.0).then(|| origin - ray * (origin.z / ray.z))?;
-            let shares = [0, 1].map(|axis| at[axis] / self.tile_m[axis] + 0.5);
+            let (texture, size_m) = match &self.poster {
+                Some((picture, side_m)) if 2.0 * at.xy().amax() < *side_m => {
+                    (picture, [*side_m; 2])
+                }
+                Some(_) | None => (&self.tile, self.tile_m),
+            };
+            let shares = [0, 1].map(|axis| at[axis] / size_m[axis] + 0.5);
             let light = 0.8 + 0.2 / (1.0 + 0.3 * (at.x - 0.5).powi(2) + 0.3 * at.y.powi(2));
-            Some(light * self.tile.sample(shares.map(|share| share - share.floor()))[0])
+            Some(light * texture.sample(shares.map(|share| share - share.floor()))[0])
         };
         let pixel = |index: u32| {
             let [x, y] = [index % camera.width(), index / camera.width()].map(f64::from);

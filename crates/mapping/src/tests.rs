@@ -40,6 +40,10 @@ fn visit(wall: &Wall, x_m: f64, angles_deg: &[f64]) -> Triangulated {
     triangulated(poses.map(|pose| view(pose, &features(wall, &pose))).collect()).unwrap()
 }
 
+fn hosted(wall: &Wall) -> PreparedMap {
+    PreparedMap::new(visit(wall, 0.0, &[-10.0, -6.0, -2.0, 2.0, 6.0, 10.0]).map)
+}
+
 fn extended(map: LandmarkMap, visit: &Triangulated) -> LandmarkMap {
     extend_map(&map, &visit.map, &visit.poses, 7_000).unwrap().0
 }
@@ -56,25 +60,49 @@ fn resolve(wall: &Wall, map: &PreparedMap, pose: Isometry3<f64>) -> Option<(bool
 }
 
 #[test]
-fn on_wallpaper_no_wrong_pose_is_trusted_and_most_right_ones_are() {
+fn on_wallpaper_no_wrong_pose_is_trusted_and_at_a_poster_most_right_ones_are() {
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     let tiles = [[1.0, 1.0], [1.4, 0.9], [0.7, 3.0], [1.8, 1.8], [0.8, 0.8], [1.2, 1.2]];
-    // Indexed by whether a pose is right, then by whether it is trusted.
-    let mut counts = [[0; 2]; 2];
+    // Indexed by whether there is a poster, whether a pose is right, and whether it is trusted.
+    let mut counts = [[[0; 2]; 2]; 2];
     for (seed, tile) in (1_000..).zip(tiles.iter().cycle().take(if is_long { 24 } else { 2 })) {
-        let (wall, mut random) = (Wall::wallpaper(seed, *tile), Random(seed));
-        let map = PreparedMap::new(visit(&wall, 0.0, &[-10.0, -6.0, -2.0, 2.0, 6.0, 10.0]).map);
-        for angle_deg in (-55..=55).step_by(10) {
-            let aim = Isometry3::rotation(Vector3::from_fn(|_, _| random.between(-0.08, 0.08)));
-            let pose = orbit(angle_deg.into(), random.between(1.6, 2.4)) * aim;
-            if let Some((is_right, trust)) = resolve(&wall, &map, pose) {
-                counts[usize::from(is_right)][usize::from(trust.trusted)] += 1;
+        let bare = || Wall::wallpaper(seed, *tile);
+        for (wall, counts) in [bare(), bare().with_poster(seed, 1.0)].iter().zip(&mut counts) {
+            let (map, mut random) = (hosted(wall), Random(seed));
+            for angle_deg in (-55..=55).step_by(10) {
+                let aim = Isometry3::rotation(Vector3::from_fn(|_, _| random.between(-0.08, 0.08)));
+                let pose = orbit(angle_deg.into(), random.between(1.6, 2.4)) * aim;
+                if let Some((is_right, trust)) = resolve(wall, &map, pose) {
+                    counts[usize::from(is_right)][usize::from(trust.trusted)] += 1;
+                }
             }
         }
     }
-    println!("[[wrong, wrong and trusted], [right, right and trusted]]: {counts:?}");
-    let [[wrong, wrong_and_trusted], [right, right_and_trusted]] = counts;
-    assert!(0 < wrong && wrong_and_trusted == 0 && 2 * right < right_and_trusted, "{counts:?}");
+    println!("[[wrong, wrong and trusted], [right, right and trusted]], bare and with a poster:");
+    println!("{counts:?}");
+    let [[[wrong, _], _], [_, [right, right_and_trusted]]] = counts;
+    assert!(counts.iter().all(|[[_, wrong_and_trusted], _]| *wrong_and_trusted == 0));
+    assert!(0 < wrong && 2 * right < right_and_trusted);
+}
+
+#[test]
+fn no_frame_that_faces_a_copy_of_the_tile_is_trusted_and_a_small_poster_is_found() {
+    for (seed, side_m) in [(1, 0.5), (2, 0.8), (3, 1.1)] {
+        let bare = || Wall::wallpaper(seed, [side_m; 2]);
+        for (wall, has_poster) in [(bare(), false), (bare().with_poster(seed, 0.6), true)] {
+            let map = hosted(&wall);
+            let facing = |tiles: f64, angle_deg: f64| {
+                let pose = Translation3::new(tiles * side_m, 0.0, 0.0) * orbit(angle_deg, 2.1);
+                resolve(&wall, &map, pose).map(|(is_right, trust)| (is_right, trust.trusted))
+            };
+            let copies = [(1.0, -25.0), (-2.0, 15.0), (6.0, 0.0), (-6.0, 35.0)]
+                .map(|(tiles, angle_deg)| facing(tiles, angle_deg));
+            assert!(copies.contains(&Some((false, false))), "{side_m} m: {copies:?}");
+            assert!(!copies.contains(&Some((false, true))), "{side_m} m: {copies:?}");
+            let own = [-15.0, 4.0].map(|angle_deg| facing(0.0, angle_deg));
+            assert_eq!(own.contains(&Some((true, true))), has_poster, "{side_m} m: {own:?}");
+        }
+    }
 }
 
 #[test]

@@ -141,15 +141,18 @@ fn the_anchor_stays_with_the_room_when_a_cabinet_has_moved() {
 #[test]
 fn on_wallpaper_evidence_adds_no_trust_and_a_user_who_faces_the_anchor_gets_no_wrong_pose() {
     let mut right = 0;
-    for (seed, tile_m) in [(1, [0.7, 0.7]), (2, [1.2, 0.9]), (3, [2.0, 1.5])] {
+    for (seed, tile_m) in [(0, [0.6, 0.6]), (1, [0.7, 0.7]), (2, [1.2, 0.9]), (3, [2.0, 1.5])] {
         let wall = Wall::wallpaper(seed, tile_m);
+        // On bare wallpaper nothing is found.
+        let wall = if seed == 0 { wall.with_poster(seed, 0.7) } else { wall };
         let render = |pose: &Isometry3<f64>| wall.render(&camera(WIDTH, HEIGHT), pose);
         let along = |x: f64, z: f64| look([x, 0.1, z], [0.8 * x, 0.0, 0.0]);
         let hosted = host(&render, shares(12).map(|at| along(-2.4 + 2.8 * at, 1.3)));
-        // Nothing tells a camera that squarely faces a copy of the anchor's spot from one that faces the anchor.
+        // This walk faces copies of the anchor's spot.
         let [with, without] =
             play(&hosted, &render, shares(15).map(|at| along(-2.4 + 2.8 * at, 1.5)));
         assert!(with.chars().zip(without.chars()).all(|(a, b)| a == b || a == '.'), "seed {seed}");
+        assert!(!without.contains('X'), "seed {seed}: {without}");
         let facing = shares(10).map(|at| look([-1.5 + 3.0 * at, 0.1, 1.5], [0.0; 3]));
         let [marks, without] = play(&hosted, &render, facing);
         // Evidence may contradict a frame, but must not keep the anchor from being found.

@@ -58,8 +58,16 @@ fn one_mapped_tile_of_a_wallpaper_is_not_trusted_where_a_better_faced_copy_is_in
     // From far aside, little of the hosted tile is recognized.
     let seen = [shifted(&tile, 2.0), tile[..30].to_vec()].concat();
     assert_eq!(doubt(&tile, &seen, 0.0), (2.0, Some(Doubt::Repeats)));
+}
+
+#[test]
+fn a_faced_tile_is_trusted_only_without_a_copy_in_view() {
+    let tile = scatter(200, [2.0, 3.0]);
+    // A camera that faces a copy sees the same.
     let seen = [tile.clone(), shifted(&tile[..120], 2.0)].concat();
-    assert_eq!(doubt(&tile, &seen, 0.0), (0.0, None));
+    assert_eq!(doubt(&tile, &seen, 0.0), (0.0, Some(Doubt::Repeats)));
+    let other = shifted(&scatter(320, [2.0, 3.0])[200..], 2.0);
+    assert_eq!(doubt(&tile, &[tile.clone(), other].concat(), 0.0), (0.0, None));
 }
 
 #[test]
@@ -110,7 +118,7 @@ fn of_two_tiles_that_fit_alike_a_tracked_frame_gets_the_one_that_shows_the_ancho
     let seen = [right, shifted(&left, 3.0)].concat();
     assert_eq!(
         doubt_of(&tile, &seen, 0.0, Some(Isometry3::translation(1.0, 2.0, 3.0))),
-        (0.0, None)
+        (0.0, Some(Doubt::Repeats))
     );
 }
 
