@@ -8,7 +8,7 @@ use nalgebra::Vector3;
 use crate::feature_kind::FeatureKind;
 use crate::features::{DescriptorKind, LandmarkMap};
 use crate::matching::{DescriptorIndex, Descriptors};
-use crate::trust::repeats;
+use crate::trust::repeats::{self, Repeats};
 use crate::{sequence, visit};
 
 /// A [`LandmarkMap`] with the index of its descriptors.
@@ -20,7 +20,7 @@ pub struct PreparedMap {
     earlier: Vec<PreparedMap>,
     is_part: bool,
     /// Searched when a pose is first found in the map.
-    repeats: OnceLock<Vec<Vector3<f64>>>,
+    repeats: OnceLock<Repeats>,
     place_side_m: OnceLock<f64>,
 }
 
@@ -120,7 +120,7 @@ impl PreparedMap {
             + self.earlier.iter().map(Self::size_bytes).sum::<usize>()
     }
 
-    pub(crate) fn repeats(&self) -> &[Vector3<f64>] {
+    pub(crate) fn repeats(&self) -> &Repeats {
         self.repeats.get_or_init(|| repeats::find(self))
     }
 

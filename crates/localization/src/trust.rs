@@ -10,11 +10,14 @@
 mod image_repeats;
 mod keypoint_grid;
 pub(crate) mod repeats;
+mod support;
 mod unique;
 
 use nalgebra::{Isometry3, Translation3, Vector3};
 
 use self::keypoint_grid::KeypointGrid;
+use self::repeats::Repeats;
+use self::support::{Count, Support};
 use self::unique::Repeat;
 use crate::pose::median;
 use crate::random::scattered;
@@ -49,11 +52,6 @@ const REPEAT_SUPPORT_MIN: f64 = 0.1;
 const FAR_SHIFT_SHARE: f64 = 0.25;
 /// Shifts within this share of the anchor's distance are one repeat.
 const SAME_SHIFT_SHARE: f64 = 0.005;
-/// A rival must exceed chance by this many standard deviations of the two counts.
-const CHANCE_SIGMAS: f64 = 2.0;
-/// Chance is measured at these multiples of a shift. They miss the repeats of a pattern, but along
-/// straight edges every shift recognizes as much.
-const CONTROL_SHIFTS: [f64; 2] = [0.62, 1.38];
 /// The pose must face the anchor by this much better than every rival, and at half its angle.
 const FACING_MARGIN_DEG: f64 = 10.0;
 /// A pose with fewer inliers may mix the matches of several repeats. It must have no rival at all,
@@ -315,63 +313,62 @@ impl Sight<'_> {
         let (pose, sample) = (&found.anchor_from_camera, sample(map));
         let radius_px = RADIUS_SHARE * self.side_px();
         let mut shifts = image_repeats::find(query, map, camera, found, &sample, radius_px);
-        shifts.extend(map.repeats());
+        let Repeats { shifts: mapped, are_loose } = map.repeats();
+        // Loose repeats come last. They are no rivals, but can show a copy.
+        let rivals = shifts.len() + if *are_loose { 0 } else { mapped.len() };
+        shifts.extend(mapped);
         if shifts.is_empty() {
             return true;
         }
         let grid = self.grid_of(self.keypoints(), RADIUS_SHARE);
-        let support = |shift: Vector3<f64>| {
-            let in_view = self.project(&shifted(pose, shift), sample.iter().copied());
-            in_view.iter().filter_map(|seen| self.keypoint_of(seen, &grid)).count() as f64
-        };
-        let own = support(Vector3::zeros());
-        let fits = |shift: Vector3<f64>, share_min: f64| {
-            let rival = support(shift);
-            // Chance is taken to explain at most half of the pose's own support.
-            let exceeds = |chance: f64| {
-                let noise = CHANCE_SIGMAS * (rival + chance).sqrt();
-                (share_min * (own - chance).max(own / 2.0)).max(noise) <= rival - chance
-            };
-            exceeds(0.0) && CONTROL_SHIFTS.iter().all(|times| exceeds(support(shift * *times)))
-        };
+        let support = Support::new(self, &grid, pose, &sample);
         let (is_weak, target) = (found.inliers.len() < WEAK_INLIERS, target(map));
         let distance_m = (pose.translation.vector - target).norm();
-        let is_rival = |shift: Vector3<f64>| {
-            let share_min = if FAR_SHIFT_SHARE * distance_m < shift.norm() {
+        let is_far = |shift: Vector3<f64>| FAR_SHIFT_SHARE * distance_m < shift.norm();
+        let is_rival = |count: &Count| {
+            let share_min = if is_far(count.shift) {
                 REPEAT_SUPPORT_MIN
             } else if is_weak {
                 WEAK_RIVAL_SUPPORT_MIN
             } else {
                 RIVAL_SUPPORT_MIN
             };
-            fits(shift, share_min)
+            support.fits(count, share_min)
         };
         let facing_deg = |pose: &Isometry3<f64>| {
             pose.inverse_transform_point(&target.into()).coords.angle(&Vector3::z()).to_degrees()
         };
         let beaten_deg = facing_deg(pose) + facing_deg(pose).max(FACING_MARGIN_DEG);
         let is_faced = |shift: Vector3<f64>| facing_deg(&shifted(pose, shift)) <= beaten_deg;
-        let both_ways = || shifts.iter().flat_map(|shift| [*shift, -shift]);
-        let mut has_rival = false;
-        for shift in both_ways() {
+        let (mut counts, mut has_rival) = (Vec::new(), false);
+        for (at, shift) in shifts.iter().enumerate().flat_map(|(at, it)| [(at, *it), (at, -it)]) {
+            let count = support.count(shift);
             // A pattern that repeats to one side is taken to repeat to the other, where it may be too far
             // or too oblique to be recognized.
             let is_unbeaten = is_weak || !is_pointing || is_faced(shift) || is_faced(-shift);
-            if (is_unbeaten || !has_rival) && is_rival(shift) {
+            if at < rivals && (is_unbeaten || !has_rival) && is_rival(&count) {
                 if is_unbeaten {
                     return false;
                 }
                 has_rival = true;
             }
+            counts.push(count);
         }
-        if !has_rival {
+        // A copy at the image's edge shows the pattern too. It needs less if the map repeats likewise.
+        let shows_copy = |count: &Count| {
+            let is_mapped = mapped.iter().any(|it| [*it, -it].contains(&count.shift));
+            let needs_less = is_mapped && is_far(count.shift);
+            let share_min = if needs_less { REPEAT_SUPPORT_MIN } else { RIVAL_SUPPORT_MIN };
+            support.fits_in_view(count, share_min)
+        };
+        if !has_rival && !counts.iter().any(shows_copy) {
             return true;
         }
         let mut repeats = Vec::<Repeat>::new();
-        for shift in both_ways() {
+        for count @ &Count { shift, .. } in &counts {
             let is_new = |it: &Repeat| SAME_SHIFT_SHARE * distance_m < (it.shift - shift).norm();
-            if repeats.iter().all(is_new) && fits(shift, REPEAT_SUPPORT_MIN) {
-                repeats.push(Repeat { shift, is_strong: fits(shift, RIVAL_SUPPORT_MIN) });
+            if repeats.iter().all(is_new) && support.fits_in_view(count, REPEAT_SUPPORT_MIN) {
+                repeats.push(Repeat { shift, is_strong: support.fits(count, RIVAL_SUPPORT_MIN) });
             }
         }
         unique::has_patch(self, &grid, pose, &repeats)

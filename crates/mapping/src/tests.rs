@@ -106,6 +106,16 @@ fn no_frame_that_faces_a_copy_of_the_tile_is_trusted_and_a_small_poster_is_found
 }
 
 #[test]
+fn hosting_on_bare_tiles_warns_and_names_the_way_out() {
+    let warnings =
+        |wall: &Wall| visit(wall, 0.0, &[-10.0, -3.0, 3.0, 10.0]).summary.warnings.concat();
+    let bare = Wall::wallpaper(2, [0.8; 2]);
+    let said = warnings(&bare);
+    assert!(said.contains("choose another place") && said.contains("something unique"), "{said}");
+    assert_eq!(warnings(&bare.with_poster(2, 0.6)), "");
+}
+
+#[test]
 fn a_map_that_has_grown_beyond_one_view_is_trusted() {
     let wall = Wall::new(1);
     let [first, later @ ..] = [-2.5, 0.0, 2.5].map(|x_m| visit(&wall, x_m, &[-6.0, 0.0, 6.0]));

@@ -11,7 +11,10 @@ use crate::random::scattered;
 
 const SAMPLE_MAX: usize = 256;
 const VOTES_PER_LANDMARK: usize = 4;
-const UNLIKENESS_MAX: f32 = 0.7;
+/// Close likenesses vote first. If they show no repeat, all vote that a pose would recognize: copies that
+/// were mapped from different angles are no more alike than that.
+const CLOSE_UNLIKENESS_MAX: f32 = 0.7;
+const UNLIKENESS_MAX: f32 = 1.0;
 /// Offsets agree within this share of the map's radius.
 const TOLERANCE_SHARE: f64 = 0.03;
 /// A shorter offset, in tolerances, joins two copies of one landmark.
@@ -20,20 +23,35 @@ const SHIFT_TOLERANCES_MIN: f64 = 3.0;
 const VOTES_MIN: usize = 5;
 const REPEATS_MAX: usize = 12;
 
+#[derive(Clone, Copy)]
 struct Vote {
     from: Vector3<f64>,
     offset: Vector3<f64>,
+    unlikeness: f32,
 }
 
-/// The shifts with the most votes, in meters. Each, like its opposite, takes a part of the map to one
-/// that looks the same.
-pub(crate) fn find(map: &PreparedMap) -> Vec<Vector3<f64>> {
+pub(crate) struct Repeats {
+    /// The shifts with the most votes, in meters. Each, like its opposite, takes a part of the map to one
+    /// that looks the same.
+    pub(super) shifts: Vec<Vector3<f64>>,
+    /// Whether only loose likenesses agree on them. Most rooms have such shifts by chance.
+    pub(super) are_loose: bool,
+}
+
+pub(crate) fn find(map: &PreparedMap) -> Repeats {
     let sample: Vec<usize> = scattered(map.len()).take(SAMPLE_MAX).collect();
     let positions = || sample.iter().map(|&landmark| map.position(landmark));
     let middle = Vector3::from_fn(|axis, _| median(positions().map(|at| at[axis]).collect()));
     let tolerance = TOLERANCE_SHARE * median(positions().map(|at| (at - middle).norm()).collect());
-    let mut votes: Vec<Vote> =
+    let votes: Vec<Vote> =
         sample.iter().flat_map(|&landmark| votes_of(map, landmark, tolerance)).collect();
+    let close = votes.iter().filter(|vote| vote.unlikeness < CLOSE_UNLIKENESS_MAX);
+    let shifts = agreed_shifts(close.copied().collect(), tolerance);
+    let are_loose = shifts.is_empty();
+    Repeats { shifts: if are_loose { agreed_shifts(votes, tolerance) } else { shifts }, are_loose }
+}
+
+fn agreed_shifts(mut votes: Vec<Vote>, tolerance: f64) -> Vec<Vector3<f64>> {
     // The offset, or its opposite, if that is within reach of the shift.
     let aligned = |vote: &Vote, shift: &Vector3<f64>, reach: f64| {
         let offset = vote.offset * vote.offset.dot(shift).signum();
@@ -71,8 +89,35 @@ fn votes_of(map: &PreparedMap, landmark: usize, tolerance: f64) -> Vec<Vote> {
         (0..map.len()).map(|other| (descriptors.unlikeness(landmark, descriptors, other), other));
     let mut alike: Vec<_> = all.filter(|(unlikeness, _)| *unlikeness < UNLIKENESS_MAX).collect();
     alike.sort_by(|a, b| a.0.total_cmp(&b.0));
-    let votes =
-        alike.into_iter().map(|(_, other)| Vote { from, offset: map.position(other) - from });
+    let vote = |(unlikeness, other)| Vote { from, offset: map.position(other) - from, unlikeness };
+    let votes = alike.into_iter().map(vote);
     let elsewhere = votes.filter(|vote| vote.offset.norm() > SHIFT_TOLERANCES_MIN * tolerance);
     elsewhere.take(VOTES_PER_LANDMARK).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::random::Random;
+    use crate::{FeatureKind, LandmarkMap};
+
+    #[test]
+    fn copies_that_are_only_alike_enough_to_be_recognized_are_a_repeat() {
+        let mut random = Random::new(1);
+        let mut byte = || u8::try_from(random.below(256)).unwrap();
+        let (mut positions, mut descriptors) = (Vec::new(), Vec::new());
+        for _ in 0..100 {
+            let [x, y] = [byte(), byte()].map(|at| f32::from(at) / 256.0);
+            let mut row = [0; 32].map(|_| byte());
+            descriptors.extend(row);
+            row[..7].iter_mut().for_each(|bits| *bits = !*bits);
+            descriptors.extend(row);
+            positions.extend([[x, y, 0.0], [x + 1.0, y, 0.0]]);
+        }
+        let map = LandmarkMap::of_kind(FeatureKind::Orb, positions, descriptors, Vec::new());
+        let map = PreparedMap::new(map.unwrap());
+        let Repeats { shifts, are_loose } = find(&map);
+        assert!(are_loose);
+        assert!(shifts.len() == 1 && (shifts[0].abs() - Vector3::x()).norm() < 0.01, "{shifts:?}");
+    }
 }

@@ -71,6 +71,17 @@ fn a_faced_tile_is_trusted_only_without_a_copy_in_view() {
 }
 
 #[test]
+fn the_edge_of_a_copy_is_enough_to_doubt_a_large_tile() {
+    let tile = scatter(600, [6.0, 3.0]);
+    // The image shows a thirtieth of the copy.
+    assert_eq!(
+        doubt(&tile, &[tile.clone(), shifted(&tile, 6.0)].concat(), 0.0).1,
+        Some(Doubt::Repeats)
+    );
+    assert_eq!(doubt(&tile, &tile, 0.0), (0.0, None));
+}
+
+#[test]
 fn half_a_map_at_the_edge_of_the_image_is_not_trusted() {
     let tile = scatter(400, [3.0, 3.0]);
     let elsewhere = scatter(1_000, [6.0, 4.6]).split_off(400);
@@ -116,6 +127,7 @@ fn of_two_tiles_that_fit_alike_a_tracked_frame_gets_the_one_that_shows_the_ancho
     // The copy is at the image's edge, and has more of the matches.
     let (left, right): (Points, Points) = tile.iter().copied().partition(|([x, _], _)| *x < 0.1);
     let seen = [right, shifted(&left, 3.0)].concat();
+    // The pose is the right one. But a camera that faces the next tile sees the same, so it is not trusted.
     assert_eq!(
         doubt_of(&tile, &seen, 0.0, Some(Isometry3::translation(1.0, 2.0, 3.0))),
         (0.0, Some(Doubt::Repeats))
