@@ -82,7 +82,9 @@ fn on_wallpaper_no_wrong_pose_is_trusted_and_at_a_poster_most_right_ones_are() {
     println!("{counts:?}");
     let [[[wrong, _], _], [_, [right, right_and_trusted]]] = counts;
     assert!(counts.iter().all(|[[_, wrong_and_trusted], _]| *wrong_and_trusted == 0));
-    assert!(0 < wrong && 2 * right < right_and_trusted);
+    // The long run has tiles of 1.8 m, on which no place to compare the poster with is in view.
+    let trusted_per_doubted = if is_long { 1 } else { 2 };
+    assert!(0 < wrong && trusted_per_doubted * right < right_and_trusted);
 }
 
 #[test]
