@@ -58,8 +58,27 @@ fn one_mapped_tile_of_a_wallpaper_is_not_trusted_where_a_better_faced_copy_is_in
     // From far aside, little of the hosted tile is recognized.
     let seen = [shifted(&tile, 2.0), tile[..30].to_vec()].concat();
     assert_eq!(doubt(&tile, &seen, 0.0), (2.0, Some(Doubt::Repeats)));
+}
+
+#[test]
+fn a_faced_tile_is_trusted_only_without_a_copy_in_view() {
+    let tile = scatter(200, [2.0, 3.0]);
+    // A camera that faces a copy sees the same.
     let seen = [tile.clone(), shifted(&tile[..120], 2.0)].concat();
-    assert_eq!(doubt(&tile, &seen, 0.0), (0.0, None));
+    assert_eq!(doubt(&tile, &seen, 0.0), (0.0, Some(Doubt::Repeats)));
+    let other = shifted(&scatter(320, [2.0, 3.0])[200..], 2.0);
+    assert_eq!(doubt(&tile, &[tile.clone(), other].concat(), 0.0), (0.0, None));
+}
+
+#[test]
+fn the_edge_of_a_copy_is_enough_to_doubt_a_large_tile() {
+    let tile = scatter(600, [6.0, 3.0]);
+    // The image shows a thirtieth of the copy.
+    assert_eq!(
+        doubt(&tile, &[tile.clone(), shifted(&tile, 6.0)].concat(), 0.0).1,
+        Some(Doubt::Repeats)
+    );
+    assert_eq!(doubt(&tile, &tile, 0.0), (0.0, None));
 }
 
 #[test]
@@ -108,9 +127,10 @@ fn of_two_tiles_that_fit_alike_a_tracked_frame_gets_the_one_that_shows_the_ancho
     // The copy is at the image's edge, and has more of the matches.
     let (left, right): (Points, Points) = tile.iter().copied().partition(|([x, _], _)| *x < 0.1);
     let seen = [right, shifted(&left, 3.0)].concat();
+    // The pose is the right one. But a camera that faces the next tile sees the same, so it is not trusted.
     assert_eq!(
         doubt_of(&tile, &seen, 0.0, Some(Isometry3::translation(1.0, 2.0, 3.0))),
-        (0.0, None)
+        (0.0, Some(Doubt::Repeats))
     );
 }
 
