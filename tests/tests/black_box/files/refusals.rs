@@ -76,7 +76,7 @@ async fn an_export_comes_back_with_its_maps_and_is_doubled_only_on_request() {
 async fn an_updated_row_gets_its_map_although_another_row_of_its_batch_fails() {
     let cluster = shared().await;
     let mut shell = Shell::new(&cluster, tempfile::tempdir().unwrap()).await;
-    shell.json("import -", b"alias,lat,lon\ndoor,1,2\nsign,1,2\n");
+    shell.json("import - --column alias=alias", b"alias,lat,lon\ndoor,1,2\nsign,1,2\n");
     let change = |number: u8| {
         fs::write(shell.directory.path().join("map"), [number; 1_000]).unwrap();
         shell.json("anchor map put alias:door map --format=orb/1", b"");
