@@ -1022,7 +1022,7 @@ namespace Anchorhold.Api
         [Preserve, JsonProperty("trackingFromAnchor")] public RigidTransform? TrackingFromAnchor { get; set; }
         /// <summary>The share of the map's landmarks that the pose projects into the image, [0, 1].</summary>
         [Preserve, JsonProperty("mapShareInView")] public double MapShareInView { get; set; }
-        /// <summary>Whether the pose is safe to show. False if it has few inliers, or could be one repeat off on a pattern such as wallpaper or tiles: try another frame, from closer by and with the anchor in its middle.</summary>
+        /// <summary>Whether the pose is safe to show. False if it has few inliers, or could be one repeat off on a pattern such as wallpaper or tiles: try another frame, with the anchor in its middle and something unique in view.</summary>
         [Preserve, JsonProperty("trusted")] public bool Trusted { get; set; }
         /// <summary>How many keypoints agree with the pose.</summary>
         [Preserve, JsonProperty("inliers")] public uint Inliers { get; set; }

@@ -924,7 +924,7 @@ export interface LocalizedAnchor {
   trackingFromAnchor?: RigidTransform;
   /** The share of the map's landmarks that the pose projects into the image, [0, 1]. */
   mapShareInView: number;
-  /** Whether the pose is safe to show. False if it has few inliers, or could be one repeat off on a pattern such as wallpaper or tiles: try another frame, from closer by and with the anchor in its middle. */
+  /** Whether the pose is safe to show. False if it has few inliers, or could be one repeat off on a pattern such as wallpaper or tiles: try another frame, with the anchor in its middle and something unique in view. */
   trusted: boolean;
   /** How many keypoints agree with the pose. */
   inliers: number;
