@@ -9,6 +9,7 @@
 
 mod image_repeats;
 mod keypoint_grid;
+mod layers;
 pub(crate) mod repeats;
 mod support;
 mod unique;
@@ -313,12 +314,15 @@ impl Sight<'_> {
         let (pose, sample) = (&found.anchor_from_camera, sample(map));
         let radius_px = RADIUS_SHARE * self.side_px();
         let mut shifts = image_repeats::find(query, map, camera, found, &sample, radius_px);
-        let Repeats { shifts: mapped, are_loose } = map.repeats();
+        let Repeats { shifts: mapped, are_loose, .. } = map.repeats();
         // Loose repeats come last. They are no rivals, but can show a copy.
         let rivals = shifts.len() + if *are_loose { 0 } else { mapped.len() };
         shifts.extend(mapped);
         if shifts.is_empty() {
             return true;
+        }
+        if !are_loose && layers::are_mixed(self, found) {
+            return false;
         }
         let grid = self.grid_of(self.keypoints(), RADIUS_SHARE);
         let support = Support::new(self, &grid, pose, &sample);
@@ -361,7 +365,7 @@ impl Sight<'_> {
             let share_min = if needs_less { REPEAT_SUPPORT_MIN } else { RIVAL_SUPPORT_MIN };
             support.fits_in_view(count, share_min)
         };
-        if !has_rival && !counts.iter().any(shows_copy) {
+        if !(has_rival || counts.iter().any(shows_copy) || is_pointing && self.is_in_tile(pose)) {
             return true;
         }
         let mut repeats = Vec::<Repeat>::new();
@@ -372,6 +376,13 @@ impl Sight<'_> {
             }
         }
         unique::has_patch(self, &grid, pose, &repeats)
+    }
+
+    /// Whether the map's opposite edges are alike, and the image is too narrow to hold the anchor's copy on
+    /// either side. The map may then be one large tile, whose repeat the image cannot show.
+    fn is_in_tile(&self, pose: &Isometry3<f64>) -> bool {
+        let is_hidden = |shift: Vector3<f64>| self.pixel(pose, target(self.map) + shift).is_none();
+        self.map.repeats().spans.iter().any(|it| is_hidden(*it) && is_hidden(-it))
     }
 
     /// The keypoint by which a landmark is recognized.

@@ -5,6 +5,7 @@
 
 use nalgebra::Vector3;
 
+use super::support::{CHANCE_SIGMAS, CONTROL_SHIFTS};
 use crate::pose::median;
 use crate::prepared_map::PreparedMap;
 use crate::random::scattered;
@@ -36,19 +37,46 @@ pub(crate) struct Repeats {
     pub(super) shifts: Vec<Vector3<f64>>,
     /// Whether only loose likenesses agree on them. Most rooms have such shifts by chance.
     pub(super) are_loose: bool,
+    /// Those shifts that join opposite edges of the map, beyond chance. The map may be one large tile.
+    pub(super) spans: Vec<Vector3<f64>>,
 }
 
 pub(crate) fn find(map: &PreparedMap) -> Repeats {
     let sample: Vec<usize> = scattered(map.len()).take(SAMPLE_MAX).collect();
     let positions = || sample.iter().map(|&landmark| map.position(landmark));
     let middle = Vector3::from_fn(|axis, _| median(positions().map(|at| at[axis]).collect()));
-    let tolerance = TOLERANCE_SHARE * median(positions().map(|at| (at - middle).norm()).collect());
+    let radius_m = median(positions().map(|at| (at - middle).norm()).collect());
+    let tolerance = TOLERANCE_SHARE * radius_m;
     let votes: Vec<Vote> =
         sample.iter().flat_map(|&landmark| votes_of(map, landmark, tolerance)).collect();
     let close = votes.iter().filter(|vote| vote.unlikeness < CLOSE_UNLIKENESS_MAX);
     let shifts = agreed_shifts(close.copied().collect(), tolerance);
     let are_loose = shifts.is_empty();
-    Repeats { shifts: if are_loose { agreed_shifts(votes, tolerance) } else { shifts }, are_loose }
+    let shifts = if are_loose { agreed_shifts(votes, tolerance) } else { shifts };
+    let is_span = |shift: &Vector3<f64>| {
+        let count = |times: f64| copies(map, shift * times, tolerance);
+        2.0 * radius_m < shift.norm() && {
+            let (found, chance) = (count(1.0), count(CONTROL_SHIFTS[0]));
+            CHANCE_SIGMAS * (found + chance).sqrt() < found - chance
+        }
+    };
+    Repeats { spans: shifts.iter().copied().filter(is_span).collect(), shifts, are_loose }
+}
+
+/// How many landmarks of a sample have a like one at this offset.
+fn copies(map: &PreparedMap, offset: Vector3<f64>, tolerance: f64) -> f64 {
+    let (descriptors, axis) = (map.index().targets(), offset.normalize());
+    let mut sorted = Vec::from_iter((0..map.len()).map(|it| (map.position(it).dot(&axis), it)));
+    sorted.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
+    let has_copy = |landmark: &usize| {
+        let place = map.position(*landmark) + offset;
+        let bound = |by: f64| sorted.partition_point(|it| it.0 < place.dot(&axis) + by);
+        sorted[bound(-tolerance)..bound(tolerance)].iter().any(|&(_, other)| {
+            (map.position(other) - place).norm() < tolerance
+                && descriptors.unlikeness(*landmark, descriptors, other) < UNLIKENESS_MAX
+        })
+    };
+    super::sample(map).into_iter().filter(has_copy).count() as f64
 }
 
 fn agreed_shifts(mut votes: Vec<Vote>, tolerance: f64) -> Vec<Vector3<f64>> {
@@ -116,7 +144,7 @@ mod tests {
         }
         let map = LandmarkMap::of_kind(FeatureKind::Orb, positions, descriptors, Vec::new());
         let map = PreparedMap::new(map.unwrap());
-        let Repeats { shifts, are_loose } = find(&map);
+        let Repeats { shifts, are_loose, .. } = find(&map);
         assert!(are_loose);
         assert!(shifts.len() == 1 && (shifts[0].abs() - Vector3::x()).norm() < 0.01, "{shifts:?}");
     }

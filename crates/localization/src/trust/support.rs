@@ -6,10 +6,10 @@ use super::keypoint_grid::KeypointGrid;
 use super::{Sight, shifted};
 
 /// A shifted pose must exceed chance by this many standard deviations of the two counts.
-const CHANCE_SIGMAS: f64 = 2.0;
+pub(super) const CHANCE_SIGMAS: f64 = 2.0;
 /// Chance is measured at these multiples of a shift. They miss the repeats of a pattern, but along
 /// straight edges every shift recognizes as much.
-const CONTROL_SHIFTS: [f64; 2] = [0.62, 1.38];
+pub(super) const CONTROL_SHIFTS: [f64; 2] = [0.62, 1.38];
 
 /// How many landmarks of a sample a shifted pose puts into the image, and recognizes there.
 #[derive(Default)]

@@ -28,6 +28,10 @@ fn doubt_of(
     x_m: f64,
     tracked: Option<Isometry3<f64>>,
 ) -> (f64, Option<Doubt>) {
+    doubt_in(&case_of(mapped, seen, x_m), x_m, tracked)
+}
+
+fn case_of(mapped: &Points, seen: &Points, x_m: f64) -> Case {
     let (kind, camera) = (DescriptorKind::RootSift, camera(1_000.0));
     let (in_map, in_image) = descriptors(kind, 1_000, 1_000, 1);
     let row = |rows: &[u8], number: usize| rows[number * 128..][..128].to_vec();
@@ -35,14 +39,17 @@ fn doubt_of(
     let narrow = |[x, y]: [f64; 2]| [x as f32, y as f32];
     let pixel = |[x, y]: [f64; 2]| camera.project(&Vector3::new(x - x_m, y, 5.0)).unwrap();
     let seen = Vec::from_iter(seen.iter().filter(|(at, _)| camera.contains(pixel(*at))));
-    let case = Case {
+    Case {
         keypoints: seen.iter().map(|(at, _)| narrow(pixel(*at))).collect(),
         seen: seen.iter().flat_map(|(_, number)| row(&in_image, *number)).collect(),
         positions: mapped.iter().map(|(at, _)| narrow(*at)).map(|[x, y]| [x, y, 0.0]).collect(),
         mapped: mapped.iter().flat_map(|(_, number)| row(&in_map, *number)).collect(),
         directions: Vec::new(),
         ..Case::new(&room(1, 0), 1)
-    };
+    }
+}
+
+fn doubt_in(case: &Case, x_m: f64, tracked: Option<Isometry3<f64>>) -> (f64, Option<Doubt>) {
     let (query, map) = (case.query().tracked(tracked), case.map());
     let found = localize(&query, &map, None, &LocalizeConfig::default(), 7).unwrap();
     let error_m = (found.anchor_from_camera.translation.x - x_m).abs();
@@ -79,6 +86,34 @@ fn the_edge_of_a_copy_is_enough_to_doubt_a_large_tile() {
         Some(Doubt::Repeats)
     );
     assert_eq!(doubt(&tile, &tile, 0.0), (0.0, None));
+}
+
+#[test]
+fn a_tile_that_is_wider_than_the_view_is_not_trusted_if_its_map_shows_the_repeat() {
+    let tile = scatter(600, [8.0, 3.0]);
+    let edge = Vec::from_iter(tile.iter().copied().filter(|([x, _], _)| *x < -3.4));
+    let mapped = [tile.clone(), shifted(&edge, 8.0)].concat();
+    assert_eq!(doubt(&mapped, &mapped, 0.0), (0.0, Some(Doubt::Repeats)));
+    assert_eq!(doubt(&tile, &tile, 0.0), (0.0, None));
+}
+
+#[test]
+fn a_pose_on_mixed_layers_is_not_trusted_in_a_map_that_repeats() {
+    let wall = scatter(300, [5.0, 4.0]);
+    // The repeat is out of view, so no shifted pose fits.
+    let twin = shifted(&scatter(360, [1.0, 1.0])[300..], 4.0);
+    let repeating = [wall.clone(), shifted(&twin, 1.0), twin].concat();
+    for (mapped, layers, expected) in
+        [(&repeating, 4, Some(Doubt::Repeats)), (&repeating, 1, None), (&wall, 4, None)]
+    {
+        let mut case = case_of(mapped, &wall, 0.0);
+        // Each landmark moves along its line of sight.
+        for (at, position) in case.positions[..wall.len()].iter_mut().enumerate() {
+            let scale = [1.0, 0.75, 0.55, 1.3][at % layers];
+            *position = [position[0] * scale, position[1] * scale, 5.0 * (scale - 1.0)];
+        }
+        assert_eq!(doubt_in(&case, 0.0, None), (0.0, expected), "{layers} layers");
+    }
 }
 
 #[test]
