@@ -11,12 +11,13 @@ const BUSY: GroupId = group(2);
 /// Writes entries of one length, so that frames of different segments lie at the same offsets, and
 /// keeps the last ten.
 fn churn(log: &SegmentedLog, indexes: std::ops::Range<u64>) {
-    for index in indexes {
-        write(log, append(BUSY, 1, index..index + 1, 300)).unwrap();
-        if index % 5 == 4 && 10 < index {
-            write(log, LogWrite::Purge { group: BUSY, up_to: at(1, index - 10) }).unwrap();
-        }
-    }
+    indexes.flat_map(churn_step).for_each(|change| write(log, change).unwrap());
+}
+
+fn churn_step(index: u64) -> impl Iterator<Item = LogWrite> {
+    let purges = index % 5 == 4 && 10 < index;
+    let purge = purges.then(|| LogWrite::Purge { group: BUSY, up_to: at(1, index - 10) });
+    std::iter::once(append(BUSY, 1, index..index + 1, 300)).chain(purge)
 }
 
 fn recycled(fs: &MemoryFs) -> usize {
@@ -56,11 +57,16 @@ fn newest(fs: &MemoryFs) -> (std::path::PathBuf, Vec<u8>, Vec<usize>) {
 fn old_frames_behind_the_newest_are_not_taken_for_it() {
     let fs = MemoryFs::new();
     fs.keep_trace();
-    let log = open(&fs, small()).unwrap();
+    // A writer's thread would fill more or fewer segments, depending on when it runs.
+    let opened = SegmentedLog::open_stepped(Arc::new(fs.clone()), Path::new(DIR), small(), false);
+    let (log, mut stepper) = opened.unwrap();
     let mut last = 0;
     let mut met_old_frames = 0;
     for end in 200..260 {
-        churn(&log, last..end);
+        for change in (last..end).flat_map(churn_step) {
+            log.submit(change, Box::new(Result::unwrap));
+            stepper.step(usize::MAX);
+        }
         last = end;
         let (_, bytes, frames) = newest(&fs);
         let behind = *frames.last().unwrap();
