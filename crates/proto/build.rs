@@ -116,11 +116,24 @@ impl Services {
 impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
         self.clients.generate(service.clone(), code);
+        if service.name == "AnchorService" {
+            code.push_str("#[doc(hidden)]\n");
+            self.public_servers.generate(with_encoded_pages(service.clone()), code);
+        }
         match service.package.as_str() {
             "anchorhold.v1" => self.public_servers.generate(service, code),
             _ => self.servers.generate(service, code),
         }
     }
+}
+
+/// The `AnchorService` that a node implements. It is the same on the wire, but encodes listed anchors itself.
+fn with_encoded_pages(mut service: Service) -> Service {
+    service.name = "NodeAnchorService".to_owned();
+    for method in service.methods.iter_mut().filter(|method| method.proto_name == "ListAnchors") {
+        method.output_type = "crate::convert::EncodedPage".to_owned();
+    }
+    service
 }
 
 fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {

@@ -93,7 +93,9 @@ impl GroupCounts {
         let mut rows = rows.iter();
         let counted = candidates.iter().filter_map(|Candidate { summary, is_certain }| {
             let row = if *is_certain { None } else { Some(rows.next()?.as_deref()?) };
-            let position = row.map_or(summary.position, |row| FixedPosition::of(&row.pose));
+            // The row may be newer than its summary, but only tiles use positions.
+            let placed = row.filter(|_| matches!(grouping, Grouping::Tile(_)));
+            let position = placed.map_or(summary.position, |row| FixedPosition::of(&row.pose));
             Some((GroupKey::of(grouping, position, row), summary.id, position))
         });
         // Neighbors mostly share their group, which is then looked up once.
@@ -168,10 +170,10 @@ impl GroupKey {
                 let tile = |fixed: u32| fixed.checked_shr(32_u32.saturating_sub(zoom)).unwrap_or(0);
                 return Self::Tile { zoom, x: tile(position.x), y: tile(position.mercator_y) };
             }
-            Grouping::Creator => row.map(|row| &row.creator),
+            Grouping::Creator => row.map(|row| row.creator.as_str()),
             Grouping::Property(key) => row.and_then(|row| row.properties.get(key)),
         };
-        Self::Text(text.cloned().unwrap_or_default())
+        Self::Text(text.unwrap_or_default().to_owned())
     }
 
     fn bytes(&self) -> usize {

@@ -17,7 +17,7 @@ pub fn link_term(target: AnchorId) -> String {
 pub(crate) fn terms_of(anchor: &Anchor) -> BTreeSet<Cow<'_, str>> {
     let ids = anchor.tags.iter().filter(|tag| tag.starts_with(RADIO_TAG_PREFIX));
     let links = anchor.links.iter().map(|link| link_term(link.target).into());
-    ids.map(|id| term(id)).chain(links).collect()
+    ids.map(term).chain(links).collect()
 }
 
 /// An id with its BSSID, if it has one, as twelve small digits with colons. iOS drops the leading zero of each

@@ -131,6 +131,7 @@ pub fn size(anchor: &Anchor) -> usize {
     const LINK: usize = 112;
     let properties: usize =
         anchor.properties.iter().map(|(key, value)| key.len() + value.len() + 8).sum();
-    let tags: usize = anchor.tags.iter().chain(&anchor.audience).map(|tag| tag.len() + 4).sum();
+    let audience = anchor.audience.iter().map(String::as_str);
+    let tags: usize = anchor.tags.iter().chain(audience).map(|tag| tag.len() + 4).sum();
     FIXED + properties + tags + anchor.links.len() * LINK
 }

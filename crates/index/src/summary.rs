@@ -90,11 +90,11 @@ impl Summary {
         for (key, value) in &anchor.properties {
             let number = Decimal::parse(value);
             add(Term::property(key, value, number.as_ref()));
-            if number.is_some() && !SMALL_NUMBERS.contains(&value.as_str()) {
+            if number.is_some() && !SMALL_NUMBERS.contains(&value) {
                 add(Term::OtherNumber(key));
             }
         }
-        (anchor.tags.iter().map(|tag| Term::Tag(tag)))
+        (anchor.tags.iter().map(Term::Tag))
             .chain([Term::Creator(&anchor.creator)])
             .chain(anchor.alias.iter().map(|alias| Term::Alias(alias.as_str())))
             .chain(anchor.links.iter().map(|link| Term::Link(link.target)))

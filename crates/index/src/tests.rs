@@ -8,7 +8,6 @@ mod cost;
 mod shapes;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anchorhold_geometry::{GeoPoint, Orientation};
@@ -31,8 +30,8 @@ pub(crate) fn anchor(item: u32, latitude_deg: f64, expire_time: Option<u64>) -> 
     let draft = AnchorDraft {
         pose: Pose::Geo { point, orientation },
         accuracy: anchorhold_model::Accuracy::default(),
-        properties: BTreeMap::new(),
-        tags: std::collections::BTreeSet::new(),
+        properties: Default::default(),
+        tags: Default::default(),
         expire_time: expire_time.map(Timestamp),
         creator: String::new(),
         quality: None,

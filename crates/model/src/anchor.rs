@@ -1,12 +1,14 @@
 //! What an anchor is.
 
 mod encoding;
+mod packed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_geometry::{Ecef, GeoPoint, Orientation};
 use serde::{Deserialize, Serialize};
 
+pub use self::packed::{Properties, PropertyIter, Tags, TextIter};
 use crate::{Alias, AnchorId, FeatureMapSummary, Link, MapQuality, OperationId, Timestamp};
 
 /// A frame of reference.
@@ -64,9 +66,9 @@ pub struct Anchor {
     /// How well that is known.
     pub accuracy: Accuracy,
     /// The client's own facts.
-    pub properties: BTreeMap<String, String>,
+    pub properties: Properties,
     /// The client's own labels.
-    pub tags: BTreeSet<String>,
+    pub tags: Tags,
     /// When it stops being visible; unset means never.
     pub expire_time: Option<Timestamp>,
     /// Shard time of its creation.

@@ -240,8 +240,9 @@ fn edit_bytes(edit: &FieldEdit) -> usize {
 
 fn variable_bytes(anchor: &Anchor) -> usize {
     let properties = anchor.properties.iter().map(|(key, value)| key.len() + value.len());
+    let audience = anchor.audience.iter().map(String::as_str);
     properties.sum::<usize>()
-        + anchor.tags.iter().chain(&anchor.audience).map(|text| text.len() + 1).sum::<usize>()
+        + anchor.tags.iter().chain(audience).map(|text| text.len() + 1).sum::<usize>()
         + anchor.creator.len()
         + anchor.links.len() * crate::link::LINK_BYTES
 }

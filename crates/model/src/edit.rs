@@ -73,7 +73,7 @@ pub(crate) fn resolve(
     for edit in edits {
         match edit {
             FieldEdit::Property { key, value } => {
-                let properties = patch.properties.get_or_insert_with(|| old.properties.clone());
+                let properties = patch.properties.get_or_insert_with(|| old.properties.to_map());
                 match value {
                     Some(value) => properties.insert(key.clone(), value.clone()),
                     None => properties.remove(key),

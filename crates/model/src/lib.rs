@@ -31,7 +31,9 @@ pub mod stored;
 mod testing;
 
 pub use alias::{Alias, AliasClaim, AliasOutcome, AliasStep};
-pub use anchor::{Accuracy, Anchor, AnchorPatch, LocalPosition, Pose, Space, Version};
+pub use anchor::{
+    Accuracy, Anchor, AnchorPatch, LocalPosition, Pose, Properties, Space, Tags, Version,
+};
 pub use apply::{AnchorChange, Changes, OperationRecord, Records, RowTotals, apply};
 pub use audience::Viewer;
 pub use cell::SPACE_NUMBER_MAX;

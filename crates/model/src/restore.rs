@@ -43,7 +43,8 @@ impl Restore {
     pub fn content_bytes(&self) -> usize {
         let anchor = &self.anchor;
         let properties = anchor.properties.iter().map(|(key, value)| key.len() + value.len());
-        properties.chain(anchor.tags.iter().chain(&anchor.audience).map(String::len)).sum::<usize>()
+        let audience = anchor.audience.iter().map(String::as_str);
+        properties.chain(anchor.tags.iter().chain(audience).map(str::len)).sum::<usize>()
             + anchor.creator.len()
             + anchor.links.len() * crate::link::LINK_BYTES
             + self.map.as_ref().map_or(0, |map| map.content().len())

@@ -1,6 +1,6 @@
 //! What the tests of this crate share: a shard in memory, and arbitrary entries.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -264,8 +264,8 @@ pub(crate) fn anchor(number: u32) -> Anchor {
         id: AnchorId::derive(ACCOUNT, &pose, request_id, 0, 0),
         pose,
         accuracy: Accuracy::default(),
-        properties: BTreeMap::new(),
-        tags: BTreeSet::new(),
+        properties: Default::default(),
+        tags: Default::default(),
         expire_time: None,
         create_time: Timestamp(0),
         update_time: Timestamp(0),
@@ -340,7 +340,7 @@ pub(crate) fn any_anchor() -> impl Strategy<Value = Anchor> {
     (place, rest).prop_map(|((id, pose), (properties, expire_time, quality, number))| Anchor {
         id,
         pose,
-        properties,
+        properties: (&properties).into(),
         expire_time,
         quality: quality.filter(|quality| !quality.is_nan()),
         tags: [format!("tag{}", number % 3)].into(),

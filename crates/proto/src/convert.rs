@@ -9,6 +9,7 @@ mod access;
 mod alias;
 mod anchor;
 mod audience;
+mod encoded;
 mod feature_map;
 mod filter;
 mod horizontal;
@@ -28,10 +29,11 @@ pub use access::{Scope, access_role_from_wire, access_role_to_wire};
 pub use alias::{ALIAS_PREFIX, AnchorRef, alias_from_wire, alias_ref};
 pub use anchor::{
     AnchorDraft, AnchorUpdate, anchor_from_wire, anchor_id_from_wire, anchor_ids_from_wire,
-    anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,
-    pose_from_wire, pose_to_wire, request_id_from_wire, time_from_wire, time_to_wire,
+    anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire, pose_from_wire,
+    pose_to_wire, request_id_from_wire, time_from_wire, time_to_wire,
 };
 pub use audience::{audience_from_wire, group_name_mistake, groups_from_wire, is_group_name};
+pub use encoded::EncodedPage;
 pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
 pub use filter::FilterSpec;
 pub use horizontal::HorizontalSpec;

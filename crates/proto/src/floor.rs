@@ -28,8 +28,8 @@ pub fn floor_name(given: &str) -> Result<String, FieldError> {
 }
 
 /// The floors that these tags name.
-pub fn floors_of<'a>(tags: impl IntoIterator<Item = &'a String>) -> Vec<String> {
-    tags.into_iter().filter_map(|tag| floor_of(tag)).collect()
+pub fn floors_of(tags: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<String> {
+    tags.into_iter().filter_map(|tag| floor_of(tag.as_ref())).collect()
 }
 
 fn floor_of(tag: &str) -> Option<String> {
@@ -39,7 +39,7 @@ fn floor_of(tag: &str) -> Option<String> {
 }
 
 /// Whether an anchor with these tags has no floor, or is on one of the `named`.
-pub fn fits_floor<'a>(tags: impl IntoIterator<Item = &'a String>, named: &[String]) -> bool {
+pub fn fits_floor(tags: impl IntoIterator<Item = impl AsRef<str>>, named: &[String]) -> bool {
     let floors = floors_of(tags);
     floors.is_empty() || floors.iter().any(|floor| named.contains(floor))
 }

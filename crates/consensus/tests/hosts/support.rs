@@ -660,7 +660,7 @@ pub(crate) fn anchor(item: u64) -> Anchor {
         id: AnchorId::derive(FIRST_ACCOUNT, &pose, RequestId(u128::from(item)), 0, 0),
         pose,
         accuracy: Accuracy::default(),
-        properties: BTreeMap::from([("item".into(), item.to_string())]),
+        properties: [("item".to_owned(), item.to_string())].into(),
         tags: Default::default(),
         expire_time: None,
         create_time: Timestamp(0),

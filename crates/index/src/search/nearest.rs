@@ -308,8 +308,8 @@ mod tests {
         let draft = AnchorDraft {
             pose,
             accuracy: Accuracy::default(),
-            properties: BTreeMap::new(),
-            tags: std::collections::BTreeSet::new(),
+            properties: Default::default(),
+            tags: Default::default(),
             expire_time: None,
             creator: String::new(),
             quality: None,

@@ -142,7 +142,7 @@ fn postings_stay_bounded_under_a_million_updates_and_shrink_with_deletes() {
     (0..5_000).for_each(|item| world.put(with_reading(item, item)));
     let mut updated = with_reading(0, 0);
     for reading in 5_000..1_005_000 {
-        updated.properties.insert("reading".to_owned(), reading.to_string());
+        updated.properties = [("reading".to_owned(), reading.to_string())].into();
         world.put(updated.clone());
         // The updates in between overtake a build.
         if reading % 500 == 0 {

@@ -158,7 +158,7 @@ impl Draw {
         made.creator = self.creator();
         made.accuracy.horizontal_m =
             self.pick(&[None, Some(0.0), Some(30.0), Some(ACCURACY_M_MAX)]);
-        made.tags.insert(self.tag());
+        made.tags.extend([self.tag()]);
         made.tags.extend(self.one_in(60).then(|| "rare".to_owned()));
         made.tags.extend(RADIO_IDS.iter().filter(|_| self.one_in(20)).map(|&it| it.to_owned()));
         made.properties.insert("site".to_owned(), format!("S{}", id.to_bytes()[4] % 16));

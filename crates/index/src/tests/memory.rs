@@ -72,8 +72,8 @@ fn postings_and_cached_totals_take_at_most_110_bytes() {
         view.batch(&mut range, &Prefilter::new(&filter, None), Some(&mut leaves));
         for leaf in leaves {
             let rows = Vec::from_iter(leaf.items.iter().map(|it| Arc::clone(rows[&it.id])));
-            for key in notes[0].properties.keys() {
-                Totals::of(leaf).groups.fill(&Grouping::Property(key.clone()), &rows);
+            for (key, _) in &notes[0].properties {
+                Totals::of(leaf).groups.fill(&Grouping::Property(key.to_owned()), &rows);
             }
         }
         start = range.end;

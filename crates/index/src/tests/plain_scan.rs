@@ -218,9 +218,9 @@ impl Case {
         }
         let mut groups = BTreeMap::new();
         for anchor in expected {
-            let by_creator = (grouping == Grouping::Creator).then_some(&anchor.creator);
+            let by_creator = (grouping == Grouping::Creator).then_some(anchor.creator.as_str());
             let text = by_creator.or(anchor.properties.get(&key));
-            *groups.entry(text.map_or("", String::as_str)).or_insert(0) += 1;
+            *groups.entry(text.unwrap_or_default()).or_insert(0) += 1;
         }
         assert!(counts.groups.iter().map(|it| (it.key.as_str(), it.count)).eq(groups), "{case}");
     }

@@ -430,8 +430,8 @@ fn patched(old: &Anchor, patch: &AnchorPatch, edits: &[FieldEdit]) -> Anchor {
     Anchor {
         pose: patch.pose.unwrap_or(old.pose),
         accuracy: patch.accuracy.unwrap_or(old.accuracy),
-        properties: patch.properties.as_ref().unwrap_or(&old.properties).clone(),
-        tags: patch.tags.as_ref().unwrap_or(&old.tags).clone(),
+        properties: patch.properties.as_ref().map_or_else(|| old.properties.clone(), Into::into),
+        tags: patch.tags.as_ref().map_or_else(|| old.tags.clone(), Into::into),
         expire_time: patch.expire_time.unwrap_or(old.expire_time),
         quality: patch.quality.unwrap_or(old.quality),
         creator: old.creator.clone(),

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anchorhold_geometry::{GeoPoint, GeoPointError, Orientation};
 use anchorhold_model::{
-    Accuracy, Anchor, AnchorId, AnchorPatch, FieldEdit, Link, LocalPosition, Pose, RequestId,
-    Timestamp, Version,
+    Accuracy, Anchor, AnchorId, AnchorPatch, FieldEdit, Link, LocalPosition, Pose, Properties,
+    RequestId, Tags, Timestamp, Version,
 };
 
 use super::alias::alias_from_wire;
@@ -28,9 +28,9 @@ pub struct AnchorDraft {
     /// How well that is known.
     pub accuracy: Accuracy,
     /// The client's own facts.
-    pub properties: BTreeMap<String, String>,
+    pub properties: Properties,
     /// The client's own labels.
-    pub tags: BTreeSet<String>,
+    pub tags: Tags,
     /// When it stops being visible.
     pub expire_time: Option<Timestamp>,
     /// Who creates it.
@@ -74,8 +74,8 @@ impl AnchorDraft {
         Ok(Self {
             pose: pose_from_wire(anchor.pose).within("pose")?,
             accuracy: accuracy_from_wire(anchor.accuracy).within("accuracy")?,
-            properties: properties_from_wire(anchor.properties)?,
-            tags: tags_from_wire(anchor.tags)?,
+            properties: Properties::from(&properties_from_wire(anchor.properties)?),
+            tags: Tags::from(&tags_from_wire(anchor.tags)?),
             expire_time: anchor
                 .expire_time
                 .map(time_from_wire)
@@ -128,31 +128,24 @@ pub fn drafts_from_wire(
         .collect())
 }
 
-/// An anchor as the wire carries it.
+/// An anchor as the wire carries it. [`EncodedPage`](super::EncodedPage) writes the same fields.
 pub fn anchor_to_wire(anchor: &Anchor) -> v1::Anchor {
-    anchor_into_wire(anchor.clone())
-}
-
-/// As [`anchor_to_wire`], of an anchor that nobody else needs: its texts are not copied.
-pub fn anchor_into_wire(anchor: Anchor) -> v1::Anchor {
-    let Accuracy { horizontal_m, vertical_m } = anchor.accuracy;
-    let is_accuracy_known = horizontal_m.is_some() || vertical_m.is_some();
     v1::Anchor {
         id: text::uuid_text(anchor.id.key().0),
         pose: Some(pose_to_wire(&anchor.pose)),
-        accuracy: is_accuracy_known.then_some(v1::Accuracy { horizontal_m, vertical_m }),
-        properties: anchor.properties,
-        tags: anchor.tags.into_iter().collect(),
+        accuracy: accuracy_to_wire(anchor.accuracy),
+        properties: anchor.properties.to_map(),
+        tags: anchor.tags.iter().map(str::to_owned).collect(),
         expire_time: anchor.expire_time.map(time_to_wire),
         create_time: Some(time_to_wire(anchor.create_time)),
         update_time: Some(time_to_wire(anchor.update_time)),
-        creator: anchor.creator,
+        creator: anchor.creator.clone(),
         etag: etag::of_version(anchor.version),
         revision: anchor.version.revision,
         quality: anchor.quality,
-        feature_map: anchor.feature_map.map(|map| summary_to_wire(map, anchor.map_quality)),
-        alias: anchor.alias.map(|alias| alias.to_string()).unwrap_or_default(),
-        audience: anchor.audience.into_iter().collect(),
+        feature_map: anchor.feature_map.clone().map(|map| summary_to_wire(map, anchor.map_quality)),
+        alias: anchor.alias.as_ref().map(|alias| alias.as_str().to_owned()).unwrap_or_default(),
+        audience: anchor.audience.iter().cloned().collect(),
         links: anchor.links.iter().map(link_to_wire).collect(),
     }
 }
@@ -338,6 +331,11 @@ pub(super) fn orientation_from_wire(
     };
     Orientation::new([x, y, z, w])
         .map_err(|error| FieldError::because(Reason::PoseNotRigid, "orientation", error))
+}
+
+pub(super) fn accuracy_to_wire(accuracy: Accuracy) -> Option<v1::Accuracy> {
+    let Accuracy { horizontal_m, vertical_m } = accuracy;
+    horizontal_m.or(vertical_m).map(|_| v1::Accuracy { horizontal_m, vertical_m })
 }
 
 fn accuracy_from_wire(accuracy: Option<v1::Accuracy>) -> Result<Accuracy, FieldError> {

@@ -140,7 +140,10 @@ impl FilterSpec {
             && self.creator.as_ref().is_none_or(|creator| *creator == anchor.creator)
             && self.linked_to.is_none_or(|target| anchor.link_to(target).is_some())
             && self.scope.is_none_or(|scope| scope.contains(&anchor.pose))
-            && self.properties.iter().all(|(key, value)| anchor.properties.get(key) == Some(value))
+            && self
+                .properties
+                .iter()
+                .all(|(key, value)| anchor.properties.get(key) == Some(value.as_str()))
             && self.tags_all.iter().all(|tag| anchor.tags.contains(tag))
             && (self.tags_any.is_empty()
                 || self.tags_any.iter().any(|tag| anchor.tags.contains(tag)))

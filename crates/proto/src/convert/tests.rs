@@ -52,8 +52,8 @@ prop_compose! {
             id,
             pose,
             accuracy: Accuracy { horizontal_m, vertical_m },
-            properties,
-            tags,
+            properties: (&properties).into(),
+            tags: (&tags).into(),
             expire_time: times.2.map(Timestamp),
             create_time: Timestamp(u64::from(times.0)),
             update_time: Timestamp(u64::from(times.1)),
@@ -99,6 +99,27 @@ proptest! {
         let bytes = anchor_to_wire(&anchor).encode_to_vec();
         let received = anchor_from_wire(v1::Anchor::decode(&bytes[..]).unwrap()).unwrap();
         assert_same(&anchor, &received);
+    }
+
+    #[test]
+    fn an_encoded_page_has_the_bytes_of_the_generated_message(
+        mut anchors in prop::collection::vec(any_anchor(), 0..3),
+        text in "(ä|x{120,130})?",
+    ) {
+        // Defaults, which protobuf leaves out, and lengths of one and of two bytes.
+        if let Some(first) = anchors.first_mut() {
+            first.properties.extend([(text.clone(), String::new()), ("k".to_owned(), text.clone())]);
+            first.tags.extend([text.clone()]);
+            (first.creator, first.version) = (text.clone(), Version::default());
+            (first.create_time, first.quality) = (Timestamp(0), Some(0.0));
+        }
+        let rest = v1::ListAnchorsResponse { next_page_token: text, ..Default::default() };
+        let page = EncodedPage::new(anchors.iter(), rest.clone());
+        let anchors = anchors.iter().map(anchor_to_wire).collect();
+        let bytes = v1::ListAnchorsResponse { anchors, ..rest }.encode_to_vec();
+        prop_assert_eq!(page.encoded_len(), bytes.len());
+        prop_assert_eq!(&page.encode_to_vec(), &bytes);
+        prop_assert_eq!(EncodedPage::decode(&bytes[..]).unwrap(), page);
     }
 
     #[test]

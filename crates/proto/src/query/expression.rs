@@ -231,7 +231,7 @@ fn fold_case(text: &str) -> String {
 impl TextField {
     fn of<'a>(&self, anchor: &'a Anchor) -> Option<&'a str> {
         match self {
-            Self::Property(key) => anchor.properties.get(key).map(String::as_str),
+            Self::Property(key) => anchor.properties.get(key),
             Self::Alias => anchor.alias.as_ref().map(Alias::as_str),
             Self::Creator => Some(anchor.creator.as_str()).filter(|it| !it.is_empty()),
         }

@@ -415,8 +415,8 @@ mod tests {
             anchorhold_proto::convert::AnchorDraft {
                 pose,
                 accuracy: anchorhold_model::Accuracy::default(),
-                properties: std::collections::BTreeMap::new(),
-                tags: std::collections::BTreeSet::new(),
+                properties: Default::default(),
+                tags: Default::default(),
                 expire_time: None,
                 creator: String::new(),
                 quality: None,

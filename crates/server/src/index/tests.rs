@@ -83,8 +83,8 @@ fn anchor(item: u32, latitude_deg: f64, expire_time: Option<u64>) -> Arc<Anchor>
     let draft = AnchorDraft {
         pose: Pose::Geo { point, orientation },
         accuracy: anchorhold_model::Accuracy::default(),
-        properties: BTreeMap::new(),
-        tags: std::collections::BTreeSet::new(),
+        properties: Default::default(),
+        tags: Default::default(),
         expire_time: expire_time.map(Timestamp),
         creator: String::new(),
         quality: None,

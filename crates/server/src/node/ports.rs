@@ -10,10 +10,10 @@ use anchorhold_proto::admin_v1::debug_service_server::DebugServiceServer;
 use anchorhold_proto::admin_v1::placement_service_server::PlacementServiceServer;
 use anchorhold_proto::admin_v1::region_service_server::RegionServiceServer;
 use anchorhold_proto::limits::{MESSAGE_BYTES_MAX, MULTIPLEXED_REQUEST_BYTES_MAX};
-use anchorhold_proto::v1::anchor_service_server::AnchorServiceServer;
 use anchorhold_proto::v1::localization_service_server::LocalizationServiceServer;
 use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
 use anchorhold_proto::v1::multiplex_service_server::MultiplexServiceServer;
+use anchorhold_proto::v1::node_anchor_service_server::NodeAnchorServiceServer;
 use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
 use anchorhold_proto::v1::token_service_server::TokenServiceServer;
 use anchorhold_proto::v1::watch_service_server::WatchServiceServer;
@@ -65,7 +65,7 @@ const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 
 /// What the client port serves beside health and reflection.
 const SERVICES: [&str; 13] = [
-    AnchorServiceServer::<Anchors>::NAME,
+    NodeAnchorServiceServer::<Anchors>::NAME,
     LocalizationServiceServer::<Localizations>::NAME,
     LocateServiceServer::<Locates>::NAME,
     MultiplexServiceServer::<Multiplexing>::NAME,
@@ -223,7 +223,7 @@ async fn serve_clients(
         .add_service(health.max_decoding_message_size(OPEN_MESSAGE_BYTES_MAX))
         .add_optional_service(v1)
         .add_optional_service(v1alpha)
-        .add_service(sized!(AnchorServiceServer, Anchors::new(door.clone())))
+        .add_service(sized!(NodeAnchorServiceServer, Anchors::new(door.clone())))
         .add_service(sized!(LocateServiceServer, Locates::new(door.clone())))
         .add_service(sized!(LocalizationServiceServer, Localizations::new(door.clone())))
         .add_service(multiplexing)

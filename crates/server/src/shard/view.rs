@@ -10,7 +10,7 @@ mod changes;
 use anchorhold_consensus::{MapRepair, PointInTimeView, ViewError, is_far_ahead};
 use anchorhold_model::{AnchorId, Key, KeyRange, NodeId, Timestamp};
 use anchorhold_proto::admin_v1 as wire;
-use anchorhold_proto::convert::{anchor_into_wire, range_to_wire, time_to_wire};
+use anchorhold_proto::convert::{anchor_to_wire, range_to_wire, time_to_wire};
 use anchorhold_storage::StateError;
 use bytes::Bytes;
 use prost::Message as _;
@@ -130,7 +130,7 @@ fn all_anchors(
 ) -> Result<(wire::BackupAnchors, Option<Key>), ViewError> {
     let (anchors, next) = view.page(from, PAGE_ANCHORS_MAX)?;
     let visible = anchors.into_iter().filter(|anchor| anchor.is_visible(time));
-    let anchors = visible.map(anchor_into_wire).collect();
+    let anchors = visible.map(|anchor| anchor_to_wire(&anchor)).collect();
     Ok((wire::BackupAnchors { anchors, deleted_keys: Bytes::new() }, next))
 }
 

@@ -91,8 +91,8 @@ fn writes() -> Vec<Write> {
     let patch = AnchorPatch {
         pose: Some(pose),
         accuracy: Some(accuracy),
-        properties: Some(properties),
-        tags: Some(tags),
+        properties: Some(properties.to_map()),
+        tags: Some(tags.to_set()),
         expire_time: Some(expire_time),
         quality: Some(quality),
     };

@@ -8,13 +8,13 @@ use anchorhold_model::{
     Outcome, Pose, Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
-    AnchorDraft, AnchorRef, AnchorUpdate, EITHER_KEY_PREFIX, ReadSpec, alias_from_wire,
-    anchor_id_from_wire, anchor_into_wire, anchor_to_wire, anchor_update_from_wire, check_batch,
+    AnchorDraft, AnchorRef, AnchorUpdate, EITHER_KEY_PREFIX, EncodedPage, ReadSpec,
+    alias_from_wire, anchor_id_from_wire, anchor_to_wire, anchor_update_from_wire, check_batch,
     drafts_from_wire, map_key, read_from_wire, request_id_from_wire, time_from_wire,
 };
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::text::snake_case;
-use anchorhold_proto::v1::anchor_service_server::AnchorService;
+use anchorhold_proto::v1::node_anchor_service_server::NodeAnchorService;
 use anchorhold_proto::{Failure, FieldError, Reason, etag, v1};
 
 use super::batch_delete::batch_delete;
@@ -46,7 +46,7 @@ impl Anchors {
 const ATTEMPTS_MAX: u32 = 4;
 
 service! {
-    impl AnchorService for Anchors {
+    impl NodeAnchorService for Anchors {
         create_anchor(v1::CreateAnchorRequest) -> v1::CreateAnchorResponse = create;
         batch_create_anchors(v1::BatchCreateAnchorsRequest) -> v1::BatchCreateAnchorsResponse
             = batch_create, items = |it| it.anchors.len();
@@ -63,7 +63,7 @@ service! {
         get_feature_map(v1::GetFeatureMapRequest) -> v1::GetFeatureMapResponse = feature_map::get;
         delete_feature_map(v1::DeleteFeatureMapRequest) -> v1::DeleteFeatureMapResponse
             = feature_map::delete;
-        list_anchors(v1::ListAnchorsRequest) -> v1::ListAnchorsResponse = listing::list;
+        list_anchors(v1::ListAnchorsRequest) -> EncodedPage = listing::list;
         count_anchors(v1::CountAnchorsRequest) -> v1::CountAnchorsResponse = listing::count;
     }
 }
@@ -253,7 +253,7 @@ fn created(call: &Call, id: Key, outcome: Result<Outcome, Failure>) -> Result<v1
         // A retry gets the anchor as it is by then.
         Outcome::Written { anchor: Some(anchor), .. } if call.caller.sees(&anchor) => {
             confinement::check_pose(call, &anchor.pose)?;
-            Ok(anchor_into_wire(Arc::unwrap_or_clone(anchor)))
+            Ok(anchor_to_wire(&anchor))
         }
         Outcome::Written { .. } => {
             let message =
@@ -530,7 +530,7 @@ pub(super) fn changed(call: &Call, outcome: Outcome) -> Result<Option<v1::Anchor
         Outcome::Written { anchor, .. } => {
             // A retry passes no guard, and gets the anchor as it is by then.
             let anchor = anchor.filter(|anchor| call.caller.sees(anchor));
-            Ok(anchor.map(|anchor| anchor_into_wire(Arc::unwrap_or_clone(anchor))))
+            Ok(anchor.as_deref().map(anchor_to_wire))
         }
         Outcome::Rejected(rejection) => Err(refused(&rejection)),
         Outcome::Deleted { .. }

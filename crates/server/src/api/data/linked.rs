@@ -10,11 +10,10 @@ use anchorhold_device::links::{place, resolved};
 use anchorhold_index::radio_terms::link_term;
 use anchorhold_model::link::SOURCES_RADIUS_M;
 use anchorhold_model::{Rejection, cover};
-use anchorhold_proto::convert::{FilterSpec, ReadSpec};
+use anchorhold_proto::convert::{EncodedPage, FilterSpec, ReadSpec};
 use anchorhold_proto::limits::LINKED_MAX;
 use anchorhold_proto::text::to_hex;
 use anchorhold_proto::{Failure, v1};
-use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use crate::api::middleware::Call;
@@ -27,14 +26,19 @@ use crate::coordinator::radio::RadioSearch;
 const DIGEST_ANCHORS_MIN: usize = 16;
 
 /// Gives a page of linked anchors its digest, and leaves the anchors out if the caller has that one.
-pub(super) fn add_digest(known: Option<&str>, page: &mut v1::ListAnchorsResponse) {
+pub(super) fn add_digest(known: Option<&str>, page: &mut EncodedPage) {
     if page.anchors.len() < DIGEST_ANCHORS_MIN {
         return;
     }
     let mut hasher = Sha256::new();
-    page.anchors.iter().for_each(|it| hasher.update(it.encode_length_delimited_to_vec()));
-    page.digest = Some(to_hex(&hasher.finalize()[..16]));
-    if page.digest.as_deref() == known {
+    for anchor in &page.anchors {
+        let mut length = Vec::new();
+        prost::encoding::encode_varint(anchor.len() as u64, &mut length);
+        hasher.update(length);
+        hasher.update(anchor);
+    }
+    page.rest.digest = Some(to_hex(&hasher.finalize()[..16]));
+    if page.rest.digest.as_deref() == known {
         page.anchors.clear();
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anchorhold_model::{Anchor, Key};
-use anchorhold_proto::convert::{ListSpec, anchor_into_wire, count_from_wire, list_from_wire};
+use anchorhold_proto::convert::{EncodedPage, ListSpec, count_from_wire, list_from_wire};
 use anchorhold_proto::{Failure, PageToken, QueryHash, v1};
 
 use super::reply::{serving, session_token_of_read};
@@ -14,7 +14,7 @@ use crate::coordinator::{self, Contributions, PageQuery, ordered, scoped_page};
 pub(super) async fn list(
     call: Call,
     request: v1::ListAnchorsRequest,
-) -> Result<v1::ListAnchorsResponse, Failure> {
+) -> Result<EncodedPage, Failure> {
     let known_digest = request.known_digest.clone();
     let spec = list_from_wire(call.account()?.0, request)?;
     linked::check_listing(&call, &spec.filter, &spec.read).await?;
@@ -31,21 +31,21 @@ pub(super) async fn list(
         }
     };
     call.check_unread()?;
-    let place = |anchor: &Arc<Anchor>| (anchor.id.key(), order.map(|(order, _)| order.key(anchor)));
-    let places = Vec::from_iter(anchors.iter().map(place));
-    let mut response = v1::ListAnchorsResponse {
-        digest: None,
-        anchors: anchors.into_iter().map(Arc::unwrap_or_clone).map(anchor_into_wire).collect(),
-        next_page_token: String::new(),
+    let rest = v1::ListAnchorsResponse {
         serving: Some(serving(&call.core, &contributions)),
         session_token: session_token_of_read(&query.read.session, &contributions),
+        ..Default::default()
     };
+    let mut response = EncodedPage::new(anchors.iter().map(Arc::as_ref), rest);
     let kept = response_limit::fit_page(&mut response, call.response_bytes_max);
-    response.next_page_token = if places.len() <= kept {
+    response.rest.next_page_token = if anchors.len() <= kept {
         token.unwrap_or_default()
     } else {
-        let (key, sort_key) = places[kept - 1];
-        sort_key.map_or_else(|| token_after(key, hash), |it| it.encode(hash))
+        let last = &anchors[kept - 1];
+        match order {
+            None => token_after(last.id.key(), hash),
+            Some((order, _)) => order.key(last).encode(hash),
+        }
     };
     if query.filter.linked_to.is_some() {
         linked::add_digest(known_digest.as_deref(), &mut response);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardId, cover};
 use anchorhold_proto::convert::{
-    Criterion, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, anchor_into_wire,
-    locate_from_wire, range_to_wire,
+    Criterion, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, anchor_to_wire, locate_from_wire,
+    range_to_wire,
 };
 use anchorhold_proto::limits::COMPLETENESS_CELLS_MAX;
 use anchorhold_proto::v1::locate_service_server::LocateService;
@@ -311,8 +311,7 @@ fn reply(
     };
     let mut shared = located.radio_ids_shared.into_iter();
     let anchors = located.anchors.into_iter().map(|(distance_m, anchor)| v1::LocatedAnchor {
-        // Read for this answer, and so rarely shared.
-        anchor: Some(anchor_into_wire(Arc::unwrap_or_clone(anchor))),
+        anchor: Some(anchor_to_wire(&anchor)),
         distance_m,
         radio_ids_shared: shared.next().unwrap_or(0),
     });

@@ -4,6 +4,7 @@
 //! the end until the response fits, and each method says how to get what was left out. The first item
 //! always stays whole, so that asking again makes progress.
 
+use anchorhold_proto::convert::EncodedPage;
 use anchorhold_proto::limits::{
     RESPONSE_BYTES_METADATA, RESPONSE_BYTES_MIN, STOCK_CLIENT_MESSAGE_BYTES_MAX,
 };
@@ -49,10 +50,10 @@ fn shorten_tail<Item>(
 }
 
 /// Cuts a page, which must fit a stock client in any case. Returns how many anchors are left.
-pub(crate) fn fit_page(page: &mut v1::ListAnchorsResponse, bytes_max: Option<usize>) -> usize {
+pub(crate) fn fit_page(page: &mut EncodedPage, bytes_max: Option<usize>) -> usize {
     let most = bytes_max.unwrap_or(usize::MAX).min(STOCK_CLIENT_MESSAGE_BYTES_MAX);
     let excess = excess(page, Some(most));
-    let whole = shorten_tail(&mut page.anchors, excess, |anchor| anchor.encoded_len());
+    let whole = shorten_tail(&mut page.anchors, excess, |anchor| anchor.len());
     page.anchors.truncate(whole);
     whole
 }

@@ -104,7 +104,7 @@ impl<'a> Repair<'a> {
             open = self.round(open).await?;
         }
         self.repaired.aliases += ids.len() as u64;
-        let marked = |it: &Anchor| Some((it.id, it.properties.get(LOST_ALIAS)?.clone()));
+        let marked = |it: &Anchor| Some((it.id, it.properties.get(LOST_ALIAS)?.to_owned()));
         let without_alias = page.anchors.iter().filter(|anchor| anchor.alias.is_none());
         self.repaired.lost_before.extend(without_alias.filter_map(|anchor| marked(anchor)));
         Ok(page.next)

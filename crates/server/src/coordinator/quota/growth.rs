@@ -4,7 +4,9 @@
 //! accuracy, a quality or an expiry that an update sets. A measurement includes both.
 
 use anchorhold_model::link::LINK_BYTES;
-use anchorhold_model::{Anchor, AnchorPatch, FeatureMapSummary, FieldEdit, Write, edit, row};
+use anchorhold_model::{
+    Anchor, AnchorPatch, FeatureMapSummary, FieldEdit, Properties, Write, edit, row,
+};
 
 use crate::core::quota::Usage;
 
@@ -65,7 +67,8 @@ fn replaced_text(patch: &AnchorPatch, edits: &[FieldEdit], stored: Option<&Ancho
     let (properties, tags) = (stored.map(|it| &it.properties), stored.map(|it| &it.tags));
     let old_properties = properties.into_iter().flatten().flat_map(|(key, value)| [key, value]);
     let old = text_bytes(old_properties.chain(tags.into_iter().flatten()));
-    let mut properties = patch.properties.as_ref().or(properties).cloned().unwrap_or_default();
+    let mut properties =
+        patch.properties.clone().or_else(|| properties.map(Properties::to_map)).unwrap_or_default();
     for edit in edits {
         if let FieldEdit::Property { key, value } = edit {
             match value {
@@ -75,7 +78,11 @@ fn replaced_text(patch: &AnchorPatch, edits: &[FieldEdit], stored: Option<&Ancho
         }
     }
     let new_properties = properties.iter().flat_map(|(key, value)| [key, value]);
-    let new = text_bytes(new_properties.chain(patch.tags.as_ref().or(tags).into_iter().flatten()));
+    let new_tags = patch
+        .tags
+        .as_ref()
+        .map_or_else(|| text_bytes(tags.into_iter().flatten()), |it| text_bytes(it.iter()));
+    let new = text_bytes(new_properties) + new_tags;
     let audience = stored.map(|it| &it.audience);
     let [new_audience, old_audience] = [edit::audience(edits).or(audience), audience]
         .map(|it| text_bytes(it.into_iter().flatten()));
@@ -85,6 +92,6 @@ fn replaced_text(patch: &AnchorPatch, edits: &[FieldEdit], stored: Option<&Ancho
     (new + new_audience + new_links, old + old_audience + old_links)
 }
 
-fn text_bytes<'a>(texts: impl Iterator<Item = &'a String>) -> u64 {
-    texts.map(|text| text.len() as u64 + LENGTH_BYTES).sum()
+fn text_bytes(texts: impl Iterator<Item = impl AsRef<str>>) -> u64 {
+    texts.map(|text| text.as_ref().len() as u64 + LENGTH_BYTES).sum()
 }

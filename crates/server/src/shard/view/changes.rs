@@ -9,7 +9,7 @@ use std::time::Duration;
 use anchorhold_consensus::{PointInTimeView, ViewError};
 use anchorhold_model::{AnchorId, Key, Timestamp};
 use anchorhold_proto::admin_v1 as wire;
-use anchorhold_proto::convert::anchor_into_wire;
+use anchorhold_proto::convert::anchor_to_wire;
 use prost::Message as _;
 
 use super::PAGE_ANCHORS_MAX;
@@ -69,7 +69,7 @@ pub(super) fn page(
         let Ok(id) = AnchorId::from_key(*key) else { continue };
         match view.anchor(id)?.filter(|anchor| anchor.is_visible(time)) {
             Some(anchor) => {
-                let anchor = anchor_into_wire(anchor);
+                let anchor = anchor_to_wire(&anchor);
                 bytes += anchor.encoded_len();
                 anchors.push(anchor);
             }

@@ -10,7 +10,7 @@ fn anchor(item: u32, revision: u64, tag: &str, expire_time: Option<u64>) -> Arc<
     let draft = AnchorDraft {
         pose: pose_from_wire(Some(v1::Pose::on_earth(1.0, 2.0, 3.0))).unwrap(),
         accuracy: anchorhold_model::Accuracy::default(),
-        properties: BTreeMap::new(),
+        properties: Default::default(),
         tags: [tag.to_owned()].into(),
         expire_time: None,
         creator: String::new(),
