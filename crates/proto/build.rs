@@ -15,6 +15,8 @@ const DEVICE_METHODS: [&str; 6] =
     ["Localize", "BuildMap", "BatchGetAnchors", "Locate", "ListAnchors", "GetFeatureMap"];
 /// The fields that it has no use for.
 const DEVICE_SKIPS: [&str; 4] = ["read", "serving", "session_token", "completeness"];
+/// The methods whose anchors a node encodes itself, at most one of each service.
+const ENCODED_METHODS: [&str; 2] = ["ListAnchors", "Locate"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     // Read when it runs: a build script may have been compiled for another copy of the sources.
@@ -116,9 +118,9 @@ impl Services {
 impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
         self.clients.generate(service.clone(), code);
-        if service.name == "AnchorService" {
+        if let Some(service) = with_encoded_anchors(service.clone()) {
             code.push_str("#[doc(hidden)]\n");
-            self.public_servers.generate(with_encoded_pages(service.clone()), code);
+            self.public_servers.generate(service, code);
         }
         match service.package.as_str() {
             "anchorhold.v1" => self.public_servers.generate(service, code),
@@ -127,13 +129,13 @@ impl ServiceGenerator for Services {
     }
 }
 
-/// The `AnchorService` that a node implements. It is the same on the wire, but encodes listed anchors itself.
-fn with_encoded_pages(mut service: Service) -> Service {
-    service.name = "NodeAnchorService".to_owned();
-    for method in service.methods.iter_mut().filter(|method| method.proto_name == "ListAnchors") {
-        method.output_type = "crate::convert::EncodedPage".to_owned();
-    }
-    service
+/// The trait that a node implements in place of a service with [`ENCODED_METHODS`]. It is the same on the wire.
+fn with_encoded_anchors(mut service: Service) -> Option<Service> {
+    let mut methods = service.methods.iter_mut().filter(|_| service.package == "anchorhold.v1");
+    let method = methods.find(|method| ENCODED_METHODS.contains(&method.proto_name.as_str()))?;
+    method.output_type = format!("crate::convert::Encoded<super::{}>", method.output_type);
+    service.name = format!("Node{}", service.name);
+    Some(service)
 }
 
 fn collect(directory: &Path, files: &mut Vec<PathBuf>) -> std::io::Result<()> {

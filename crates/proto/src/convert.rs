@@ -33,7 +33,7 @@ pub use anchor::{
     pose_to_wire, request_id_from_wire, time_from_wire, time_to_wire,
 };
 pub use audience::{audience_from_wire, group_name_mistake, groups_from_wire, is_group_name};
-pub use encoded::EncodedPage;
+pub use encoded::Encoded;
 pub use feature_map::{feature_map_from_wire, feature_map_to_wire};
 pub use filter::FilterSpec;
 pub use horizontal::HorizontalSpec;

@@ -11,6 +11,9 @@ use crate::prefilter::Candidate;
 use crate::totals::{Node, Totals};
 use crate::{GroupCounts, ReplicaIndex, Rows, RowsError};
 
+/// Candidates whose rows are held at once. So few stay in the CPU's cache.
+const CANDIDATES_AT_ONCE: usize = 128;
+
 /// The counts, and the first key that they do not cover. Without an index the rows are scanned.
 ///
 /// # Errors
@@ -74,8 +77,13 @@ impl Counter<'_> {
         if self.grouping.needs_rows() {
             batch.iter_mut().for_each(|it| it.is_certain = false);
         }
-        let rows = self.passing_rows(&Candidate::uncertain_ids(&batch))?;
-        Ok(counts.add(self.grouping, &batch, &rows))
+        for some in batch.chunks(CANDIDATES_AT_ONCE) {
+            let rows = self.passing_rows(&Candidate::uncertain_ids(some))?;
+            if let Some(next) = counts.add(self.grouping, some, &rows) {
+                return Ok(Some(next));
+            }
+        }
+        Ok(None)
     }
 
     /// The counts of a batch alone. `None` if they do not fit a page, or a write has overtaken a leaf.

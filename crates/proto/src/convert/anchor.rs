@@ -128,7 +128,7 @@ pub fn drafts_from_wire(
         .collect())
 }
 
-/// An anchor as the wire carries it. [`EncodedPage`](super::EncodedPage) writes the same fields.
+/// An anchor as the wire carries it. [`Encoded`](super::Encoded) writes the same fields.
 pub fn anchor_to_wire(anchor: &Anchor) -> v1::Anchor {
     v1::Anchor {
         id: text::uuid_text(anchor.id.key().0),

@@ -1,4 +1,4 @@
-//! Writes the protobuf of listed anchors straight from the model, without a [`v1::Anchor`] and its strings.
+//! Writes the protobuf of found anchors straight from the model, without a [`v1::Anchor`] and its strings.
 //!
 //! Invariant: the bytes are those that prost writes for [`anchor_to_wire`](super::anchor_to_wire). The
 //! digests of pages depend on that.
@@ -16,35 +16,52 @@ use super::feature_map::summary_to_wire;
 use super::link::link_to_wire;
 use crate::{etag, v1};
 
-/// The number of `ListAnchorsResponse.anchors`.
+/// The number of `anchors` in both responses.
 const ANCHORS_FIELD: u32 = 1;
+/// Enough for most anchors.
+const ANCHOR_BYTES_GUESS: usize = 1_024;
 
-/// What a node answers to `ListAnchors`. On the wire it is a [`v1::ListAnchorsResponse`].
+/// A response whose field `anchors` is encoded already. On the wire it is a `Response`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct EncodedPage {
-    /// Each is an encoded [`v1::Anchor`].
+pub struct Encoded<Response> {
+    /// Each item of `anchors`, encoded.
     pub anchors: Vec<Vec<u8>>,
     /// The other fields.
-    pub rest: v1::ListAnchorsResponse,
+    pub rest: Response,
 }
 
-impl EncodedPage {
+impl Encoded<v1::ListAnchorsResponse> {
     /// Encodes the anchors of a page.
-    pub fn new<'a>(
+    pub fn listed<'a>(
         anchors: impl Iterator<Item = &'a Anchor>,
         rest: v1::ListAnchorsResponse,
     ) -> Self {
-        let mut buffer = Vec::new();
-        let encode = |anchor| {
-            buffer.clear();
-            write_anchor(anchor, &mut buffer);
-            buffer.clone()
-        };
-        Self { anchors: anchors.map(encode).collect(), rest }
+        let mut buffer = Vec::with_capacity(ANCHOR_BYTES_GUESS);
+        let anchors = anchors.map(|anchor| encode_anchor(anchor, &mut buffer).to_vec());
+        Self { anchors: anchors.collect(), rest }
     }
 }
 
-impl Message for EncodedPage {
+impl Encoded<v1::LocateResponse> {
+    /// Encodes the results of a search. Each anchor comes with the other fields of its result.
+    pub fn located<'a>(
+        results: impl Iterator<Item = (&'a Anchor, v1::LocatedAnchor)>,
+        rest: v1::LocateResponse,
+    ) -> Self {
+        let mut buffer = Vec::with_capacity(ANCHOR_BYTES_GUESS);
+        let anchors = results.map(|(anchor, others)| {
+            let anchor = encode_anchor(anchor, &mut buffer);
+            let mut result = Vec::with_capacity(field_bytes(anchor.len()) + others.encoded_len());
+            write_header(1, anchor.len(), &mut result);
+            result.extend_from_slice(anchor);
+            others.encode_raw(&mut result);
+            result
+        });
+        Self { anchors: anchors.collect(), rest }
+    }
+}
+
+impl<Response: Message> Message for Encoded<Response> {
     fn encode_raw(&self, buffer: &mut impl BufMut) {
         encoding::bytes::encode_repeated(ANCHORS_FIELD, &self.anchors, buffer);
         self.rest.encode_raw(buffer);
@@ -69,12 +86,14 @@ impl Message for EncodedPage {
     }
 
     fn clear(&mut self) {
-        *self = Self::default();
+        self.anchors.clear();
+        self.rest.clear();
     }
 }
 
-/// The numbers are those of the message `Anchor`.
-fn write_anchor(anchor: &Anchor, buffer: &mut Vec<u8>) {
+/// Replaces the content of a buffer. The numbers are those of the message `Anchor`.
+fn encode_anchor<'a>(anchor: &Anchor, buffer: &'a mut Vec<u8>) -> &'a [u8] {
+    buffer.clear();
     let id = Uuid::from_u128(anchor.id.key().0).hyphenated();
     write_text(1, id.encode_lower(&mut Uuid::encode_buffer()), buffer);
     message::encode(2, &pose_to_wire(&anchor.pose), buffer);
@@ -108,6 +127,7 @@ fn write_anchor(anchor: &Anchor, buffer: &mut Vec<u8>) {
     }
     anchor.audience.iter().for_each(|entry| write_text(15, entry, buffer));
     anchor.links.iter().for_each(|link| message::encode(16, &link_to_wire(link), buffer));
+    buffer
 }
 
 #[inline]
@@ -130,7 +150,11 @@ fn write_unless_empty(field: u32, text: &str, buffer: &mut Vec<u8>) {
     }
 }
 
-/// What [`write_unless_empty`] writes for a field with a number below 16.
+/// Bytes of a field with a number below 16, and a content of this length.
+fn field_bytes(length: usize) -> usize {
+    1 + encoded_len_varint(length as u64) + length
+}
+
 fn bytes_unless_empty(text: &str) -> usize {
-    if text.is_empty() { 0 } else { 1 + encoded_len_varint(text.len() as u64) + text.len() }
+    if text.is_empty() { 0 } else { field_bytes(text.len()) }
 }

@@ -102,7 +102,7 @@ proptest! {
     }
 
     #[test]
-    fn an_encoded_page_has_the_bytes_of_the_generated_message(
+    fn encoded_responses_have_the_bytes_of_the_generated_messages(
         mut anchors in prop::collection::vec(any_anchor(), 0..3),
         text in "(ä|x{120,130})?",
     ) {
@@ -113,13 +113,25 @@ proptest! {
             (first.creator, first.version) = (text.clone(), Version::default());
             (first.create_time, first.quality) = (Timestamp(0), Some(0.0));
         }
+        let others = |at: u32| v1::LocatedAnchor {
+            anchor: None,
+            distance_m: (at == 0).then_some(0.0),
+            radio_ids_shared: at,
+        };
+        let rest = v1::LocateResponse { truncated: true, ..Default::default() };
+        let results = || anchors.iter().zip((0..).map(others));
+        let located = Encoded::located(results(), rest.clone());
+        let whole = results().map(|(it, others)| v1::LocatedAnchor { anchor: Some(anchor_to_wire(it)), ..others });
+        let expected = v1::LocateResponse { anchors: whole.collect(), ..rest };
+        prop_assert_eq!(located.encode_to_vec(), expected.encode_to_vec());
+
         let rest = v1::ListAnchorsResponse { next_page_token: text, ..Default::default() };
-        let page = EncodedPage::new(anchors.iter(), rest.clone());
+        let page = Encoded::listed(anchors.iter(), rest.clone());
         let anchors = anchors.iter().map(anchor_to_wire).collect();
         let bytes = v1::ListAnchorsResponse { anchors, ..rest }.encode_to_vec();
         prop_assert_eq!(page.encoded_len(), bytes.len());
         prop_assert_eq!(&page.encode_to_vec(), &bytes);
-        prop_assert_eq!(EncodedPage::decode(&bytes[..]).unwrap(), page);
+        prop_assert_eq!(Encoded::<v1::ListAnchorsResponse>::decode(&bytes[..]).unwrap(), page);
     }
 
     #[test]

@@ -11,9 +11,9 @@ use anchorhold_proto::admin_v1::placement_service_server::PlacementServiceServer
 use anchorhold_proto::admin_v1::region_service_server::RegionServiceServer;
 use anchorhold_proto::limits::{MESSAGE_BYTES_MAX, MULTIPLEXED_REQUEST_BYTES_MAX};
 use anchorhold_proto::v1::localization_service_server::LocalizationServiceServer;
-use anchorhold_proto::v1::locate_service_server::LocateServiceServer;
 use anchorhold_proto::v1::multiplex_service_server::MultiplexServiceServer;
 use anchorhold_proto::v1::node_anchor_service_server::NodeAnchorServiceServer;
+use anchorhold_proto::v1::node_locate_service_server::NodeLocateServiceServer;
 use anchorhold_proto::v1::routing_service_server::RoutingServiceServer;
 use anchorhold_proto::v1::token_service_server::TokenServiceServer;
 use anchorhold_proto::v1::watch_service_server::WatchServiceServer;
@@ -67,7 +67,7 @@ const OPEN_MESSAGE_BYTES_MAX: usize = 4 << 10;
 const SERVICES: [&str; 13] = [
     NodeAnchorServiceServer::<Anchors>::NAME,
     LocalizationServiceServer::<Localizations>::NAME,
-    LocateServiceServer::<Locates>::NAME,
+    NodeLocateServiceServer::<Locates>::NAME,
     MultiplexServiceServer::<Multiplexing>::NAME,
     RoutingServiceServer::<Routing>::NAME,
     TokenServiceServer::<Tokens>::NAME,
@@ -224,7 +224,7 @@ async fn serve_clients(
         .add_optional_service(v1)
         .add_optional_service(v1alpha)
         .add_service(sized!(NodeAnchorServiceServer, Anchors::new(door.clone())))
-        .add_service(sized!(LocateServiceServer, Locates::new(door.clone())))
+        .add_service(sized!(NodeLocateServiceServer, Locates::new(door.clone())))
         .add_service(sized!(LocalizationServiceServer, Localizations::new(door.clone())))
         .add_service(multiplexing)
         .add_service(sized!(WatchServiceServer, Watches::new(door.clone(), stopping.clone())))

@@ -8,9 +8,9 @@ use anchorhold_model::{
     Outcome, Pose, Rejection, RequestId, Write,
 };
 use anchorhold_proto::convert::{
-    AnchorDraft, AnchorRef, AnchorUpdate, EITHER_KEY_PREFIX, EncodedPage, ReadSpec,
-    alias_from_wire, anchor_id_from_wire, anchor_to_wire, anchor_update_from_wire, check_batch,
-    drafts_from_wire, map_key, read_from_wire, request_id_from_wire, time_from_wire,
+    AnchorDraft, AnchorRef, AnchorUpdate, EITHER_KEY_PREFIX, Encoded, ReadSpec, alias_from_wire,
+    anchor_id_from_wire, anchor_to_wire, anchor_update_from_wire, check_batch, drafts_from_wire,
+    map_key, read_from_wire, request_id_from_wire, time_from_wire,
 };
 use anchorhold_proto::failure::METADATA_ANCHOR_ID;
 use anchorhold_proto::text::snake_case;
@@ -63,7 +63,8 @@ service! {
         get_feature_map(v1::GetFeatureMapRequest) -> v1::GetFeatureMapResponse = feature_map::get;
         delete_feature_map(v1::DeleteFeatureMapRequest) -> v1::DeleteFeatureMapResponse
             = feature_map::delete;
-        list_anchors(v1::ListAnchorsRequest) -> EncodedPage = listing::list;
+        list_anchors(v1::ListAnchorsRequest) -> Encoded<v1::ListAnchorsResponse>
+            = listing::list;
         count_anchors(v1::CountAnchorsRequest) -> v1::CountAnchorsResponse = listing::count;
     }
 }

@@ -10,7 +10,7 @@ use anchorhold_device::links::{place, resolved};
 use anchorhold_index::radio_terms::link_term;
 use anchorhold_model::link::SOURCES_RADIUS_M;
 use anchorhold_model::{Rejection, cover};
-use anchorhold_proto::convert::{EncodedPage, FilterSpec, ReadSpec};
+use anchorhold_proto::convert::{Encoded, FilterSpec, ReadSpec};
 use anchorhold_proto::limits::LINKED_MAX;
 use anchorhold_proto::text::to_hex;
 use anchorhold_proto::{Failure, v1};
@@ -26,7 +26,7 @@ use crate::coordinator::radio::RadioSearch;
 const DIGEST_ANCHORS_MIN: usize = 16;
 
 /// Gives a page of linked anchors its digest, and leaves the anchors out if the caller has that one.
-pub(super) fn add_digest(known: Option<&str>, page: &mut EncodedPage) {
+pub(super) fn add_digest(known: Option<&str>, page: &mut Encoded<v1::ListAnchorsResponse>) {
     if page.anchors.len() < DIGEST_ANCHORS_MIN {
         return;
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anchorhold_model::{Anchor, Key};
-use anchorhold_proto::convert::{EncodedPage, ListSpec, count_from_wire, list_from_wire};
+use anchorhold_proto::convert::{Encoded, ListSpec, count_from_wire, list_from_wire};
 use anchorhold_proto::{Failure, PageToken, QueryHash, v1};
 
 use super::reply::{serving, session_token_of_read};
@@ -14,7 +14,7 @@ use crate::coordinator::{self, Contributions, PageQuery, ordered, scoped_page};
 pub(super) async fn list(
     call: Call,
     request: v1::ListAnchorsRequest,
-) -> Result<EncodedPage, Failure> {
+) -> Result<Encoded<v1::ListAnchorsResponse>, Failure> {
     let known_digest = request.known_digest.clone();
     let spec = list_from_wire(call.account()?.0, request)?;
     linked::check_listing(&call, &spec.filter, &spec.read).await?;
@@ -36,7 +36,7 @@ pub(super) async fn list(
         session_token: session_token_of_read(&query.read.session, &contributions),
         ..Default::default()
     };
-    let mut response = EncodedPage::new(anchors.iter().map(Arc::as_ref), rest);
+    let mut response = Encoded::listed(anchors.iter().map(Arc::as_ref), rest);
     let kept = response_limit::fit_page(&mut response, call.response_bytes_max);
     response.rest.next_page_token = if anchors.len() <= kept {
         token.unwrap_or_default()

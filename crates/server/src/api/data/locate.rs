@@ -6,11 +6,11 @@ use std::sync::Arc;
 use anchorhold_consensus::FORMAT_10;
 use anchorhold_model::{AccountNumber, Anchor, AnchorId, KeyRange, ShardId, cover};
 use anchorhold_proto::convert::{
-    Criterion, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, anchor_to_wire, locate_from_wire,
+    Criterion, Encoded, LocateSpec, NearAnchorSpec, NearSpec, RegionSpec, locate_from_wire,
     range_to_wire,
 };
 use anchorhold_proto::limits::COMPLETENESS_CELLS_MAX;
-use anchorhold_proto::v1::locate_service_server::LocateService;
+use anchorhold_proto::v1::node_locate_service_server::NodeLocateService;
 use anchorhold_proto::{Failure, Reason, SessionToken, v1};
 
 use super::anchor::read_one;
@@ -37,8 +37,8 @@ impl Locates {
 }
 
 service! {
-    impl LocateService for Locates {
-        locate(v1::LocateRequest) -> v1::LocateResponse = locate;
+    impl NodeLocateService for Locates {
+        locate(v1::LocateRequest) -> Encoded<v1::LocateResponse> = locate;
     }
 }
 
@@ -62,7 +62,7 @@ struct Located {
 pub(super) async fn locate(
     call: Call,
     mut request: v1::LocateRequest,
-) -> Result<v1::LocateResponse, Failure> {
+) -> Result<Encoded<v1::LocateResponse>, Failure> {
     let account = call.account()?;
     let mut replaced = replace_aliases(account, &mut request)?;
     let mut spec = locate_from_wire(request)?;
@@ -106,9 +106,10 @@ pub(super) async fn locate(
     call.check_unread()?;
     call.charge(located.anchors.len() / ANCHORS_PER_CALL);
     located.contributions.merge(&replaced.seen);
+    let ids = Vec::from_iter(located.anchors.iter().map(|(_, anchor)| anchor.id));
     let mut response = reply(&call, account, &demanded, located);
-    response.ids_not_found.iter_mut().for_each(|id| replaced.restore(id));
-    response_limit::fit_located(&mut response, call.response_bytes_max);
+    response.rest.ids_not_found.iter_mut().for_each(|id| replaced.restore(id));
+    response_limit::fit_located(&mut response, &ids, call.response_bytes_max);
     Ok(response)
 }
 
@@ -286,7 +287,7 @@ fn reply(
     account: AccountNumber,
     demanded: &SessionToken,
     located: Located,
-) -> v1::LocateResponse {
+) -> Encoded<v1::LocateResponse> {
     let cells = |ranges: &[KeyRange]| cover::s2_cells(account, ranges, COMPLETENESS_CELLS_MAX);
     let complete = located.unanswered.is_empty();
     let count = |shards: &BTreeSet<ShardId>| u32::try_from(shards.len()).unwrap_or(u32::MAX);
@@ -310,18 +311,18 @@ fn reply(
         unanswered: unanswered.collect(),
     };
     let mut shared = located.radio_ids_shared.into_iter();
-    let anchors = located.anchors.into_iter().map(|(distance_m, anchor)| v1::LocatedAnchor {
-        anchor: Some(anchor_to_wire(&anchor)),
-        distance_m,
-        radio_ids_shared: shared.next().unwrap_or(0),
+    let results = located.anchors.iter().map(|(distance_m, anchor)| {
+        let (distance_m, radio_ids_shared) = (*distance_m, shared.next().unwrap_or(0));
+        (&**anchor, v1::LocatedAnchor { anchor: None, distance_m, radio_ids_shared })
     });
-    v1::LocateResponse {
-        anchors: anchors.collect(),
+    let rest = v1::LocateResponse {
+        anchors: Vec::new(),
         completeness: Some(completeness),
         truncated: located.truncated,
         ids_not_found: located.ids_not_found.iter().map(AnchorId::to_string).collect(),
         ids_omitted: Vec::new(),
         serving: Some(serving(&call.core, &located.contributions)),
         session_token: session_token_of_read(demanded, &located.contributions),
-    }
+    };
+    Encoded::located(results, rest)
 }

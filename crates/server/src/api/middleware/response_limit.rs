@@ -4,7 +4,8 @@
 //! the end until the response fits, and each method says how to get what was left out. The first item
 //! always stays whole, so that asking again makes progress.
 
-use anchorhold_proto::convert::EncodedPage;
+use anchorhold_model::AnchorId;
+use anchorhold_proto::convert::Encoded;
 use anchorhold_proto::limits::{
     RESPONSE_BYTES_METADATA, RESPONSE_BYTES_MIN, STOCK_CLIENT_MESSAGE_BYTES_MAX,
 };
@@ -17,6 +18,8 @@ use tonic::metadata::MetadataMap;
 
 /// Room for what is set after the items are cut, such as a page token.
 const RESERVE_BYTES: usize = 256;
+/// Bytes of an id as text.
+const ID_BYTES: usize = 36;
 
 /// The size that a request's metadata names.
 pub(crate) fn from_metadata(metadata: &MetadataMap) -> Result<Option<usize>, Failure> {
@@ -50,7 +53,10 @@ fn shorten_tail<Item>(
 }
 
 /// Cuts a page, which must fit a stock client in any case. Returns how many anchors are left.
-pub(crate) fn fit_page(page: &mut EncodedPage, bytes_max: Option<usize>) -> usize {
+pub(crate) fn fit_page(
+    page: &mut Encoded<v1::ListAnchorsResponse>,
+    bytes_max: Option<usize>,
+) -> usize {
     let most = bytes_max.unwrap_or(usize::MAX).min(STOCK_CLIENT_MESSAGE_BYTES_MAX);
     let excess = excess(page, Some(most));
     let whole = shorten_tail(&mut page.anchors, excess, |anchor| anchor.len());
@@ -58,14 +64,18 @@ pub(crate) fn fit_page(page: &mut EncodedPage, bytes_max: Option<usize>) -> usiz
     whole
 }
 
-/// Replaces the last anchors by their ids.
-pub(crate) fn fit_located(response: &mut v1::LocateResponse, bytes_max: Option<usize>) {
+/// Replaces the last anchors by their ids. `ids` has one for each anchor.
+pub(crate) fn fit_located(
+    response: &mut Encoded<v1::LocateResponse>,
+    ids: &[AnchorId],
+    bytes_max: Option<usize>,
+) {
     let excess = excess(response, bytes_max);
-    let id = |located: &v1::LocatedAnchor| located.anchor.as_ref().map(|anchor| anchor.id.clone());
     let whole = shorten_tail(&mut response.anchors, excess, |located| {
-        located.encoded_len().saturating_sub(id(located).map_or(0, |id| id.len()))
+        located.len().saturating_sub(ID_BYTES)
     });
-    response.ids_omitted = response.anchors.split_off(whole).iter().filter_map(id).collect();
+    response.anchors.truncate(whole);
+    response.rest.ids_omitted = ids.iter().skip(whole).map(AnchorId::to_string).collect();
 }
 
 /// Replaces the last anchors by errors.
