@@ -2,7 +2,7 @@
 
 import enum
 from collections.abc import Iterable, Mapping
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from typing import Any
 from uuid import UUID
 
@@ -38,6 +38,8 @@ from anchorhold._types import (
 from anchorhold.v1 import anchor_pb2 as pb
 from anchorhold.v1 import locate_service_pb2 as locate_pb
 from anchorhold.v1 import token_service_pb2 as token_pb
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 
 class Keep(enum.Enum):
@@ -331,13 +333,13 @@ def position_paths(at: Pose) -> list[str]:
 
 
 def read_time(stamp: Timestamp) -> datetime:
-    return stamp.ToDatetime(timezone.utc)
+    return _EPOCH + timedelta(0, stamp.seconds, stamp.nanos // 1000)
 
 
 def read_quaternion(turn: pb.Quaternion) -> Quaternion:
     parts = turn.x, turn.y, turn.z, turn.w
     # An unset orientation reads as four zeros, and means no rotation.
-    return Quaternion(*parts) if any(parts) else Quaternion()
+    return Quaternion._make(parts) if any(parts) else Quaternion()
 
 
 def read_pose(message: pb.Pose) -> Pose:
@@ -349,33 +351,49 @@ def read_pose(message: pb.Pose) -> Pose:
     return LocalPose(at.space, at.x_m, at.y_m, at.z_m, read_quaternion(at.orientation))
 
 
-def read_anchor(message: pb.Anchor) -> Anchor:
-    has, known, summary = message.HasField, message.accuracy, message.feature_map
-    accuracy = Accuracy(
-        known.horizontal_m if known.HasField("horizontal_m") else None,
-        known.vertical_m if known.HasField("vertical_m") else None,
-    )
-    feature_map = FeatureMapSummary(
+def _read_accuracy(known: pb.Accuracy) -> Accuracy | None:
+    horizontal_m = known.horizontal_m if known.HasField("horizontal_m") else None
+    vertical_m = known.vertical_m if known.HasField("vertical_m") else None
+    if horizontal_m is None and vertical_m is None:
+        return None
+    return Accuracy(horizontal_m, vertical_m)
+
+
+def _read_link(link: pb.Link) -> Link:
+    return Link(link.anchor_id, (link.x_m, link.y_m, link.z_m), read_quaternion(link.orientation))
+
+
+def _read_map_summary(summary: pb.FeatureMapSummary) -> FeatureMapSummary:
+    return FeatureMapSummary(
         summary.format, summary.size_bytes, summary.sha256, summary.landmarks, summary.view_arc_deg
     )
-    return Anchor(
-        id=message.id,
-        pose=read_pose(message.pose),
-        alias=message.alias or None,
-        tags=tuple(message.tags),
-        properties=dict(sorted(message.properties.items())),
-        accuracy=accuracy if accuracy != Accuracy() else None,
-        quality=message.quality if has("quality") else None,
-        expire_time=read_time(message.expire_time) if has("expire_time") else None,
-        creator=message.creator or None,
-        audience=tuple(message.audience),
-        links=tuple(
-            Link(it.anchor_id, (it.x_m, it.y_m, it.z_m), read_quaternion(it.orientation))
-            for it in message.links
-        ),
-        feature_map=feature_map if has("feature_map") else None,
-        create_time=read_time(message.create_time),
-        update_time=read_time(message.update_time),
-        etag=message.etag,
-        revision=message.revision,
-    )
+
+
+def read_anchor(message: pb.Anchor) -> Anchor:
+    """Most of a listing's time is spent here.
+
+    Protobuf's containers are faster to slice and to index than to iterate over.
+    """
+    has, properties, links = message.HasField, message.properties, message.links
+    fields = {
+        "id": message.id,
+        "pose": read_pose(message.pose),
+        "alias": message.alias or None,
+        "tags": tuple(message.tags[:]),
+        "properties": {key: properties[key] for key in sorted(properties)},
+        "accuracy": _read_accuracy(message.accuracy) if has("accuracy") else None,
+        "quality": message.quality if has("quality") else None,
+        "expire_time": read_time(message.expire_time) if has("expire_time") else None,
+        "creator": message.creator or None,
+        "audience": tuple(message.audience[:]),
+        "links": tuple(map(_read_link, links)) if links else (),
+        "feature_map": _read_map_summary(message.feature_map) if has("feature_map") else None,
+        "create_time": read_time(message.create_time),
+        "update_time": read_time(message.update_time),
+        "etag": message.etag,
+        "revision": message.revision,
+    }
+    # The `__init__` of a frozen class would call `object.__setattr__` once for each field.
+    anchor = object.__new__(Anchor)
+    object.__setattr__(anchor, "__dict__", fields)
+    return anchor
