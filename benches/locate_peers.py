@@ -1,15 +1,16 @@
 #!/usr/bin/env python3
 # The type check also runs where the peers are not installed.
 # mypy: disable-error-code="import-not-found, import-untyped"
-"""The 10 nearest anchors of a random place, beside PostGIS and Redis, and against brute force.
+"""The 10 nearest anchors of a random place, beside other stores, and against brute force.
 
     python3 -m venv venv && venv/bin/pip install -r benches/requirements.txt
     cargo xtask optimize
     venv/bin/python benches/locate_peers.py
 
-Imports the same points into three Anchorhold nodes, and into PostGIS and Redis if they are
-installed. The same Python processes then ask each store in turn, one call at a time, and no place
-is asked twice. At the end some anchors are moved, and answers are compared with brute force.
+Imports the same points into three Anchorhold nodes and into the peers that are installed: PostGIS,
+alone and with two standbys, a MongoDB replica set, and Redis. The same Python processes then ask
+each store in turn, one call at a time, and no place is asked twice. At the end answers are compared
+with brute force: the peers' on the sphere, and Anchorhold's after some anchors are moved.
 Everything listens on loopback, lives in temporary directories and is ended here. Linux only.
 
 The clients take much of a small machine, so compare the servers' CPU time per query, not the rate.
@@ -24,9 +25,11 @@ import shutil
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import TypeAlias
 
 import numpy
 from common import (
@@ -42,15 +45,21 @@ from locate_stores import (
     Anchorhold,
     Array,
     K,
+    MongoDb,
     PostGis,
     Redis,
     Search,
     Store,
     Target,
     generate_stubs,
-    postgis_programs,
 )
 from numpy.random import Generator
+from peer_servers import has_mongodb, postgis_programs, say_missing
+
+# From a place to the numbers of the nearest anchors, and their distances if the store tells them.
+Answer: TypeAlias = Callable[[list[float]], tuple[list[int], list[float] | None]]
+# From latitudes, longitudes and heights to the Cartesian frame in which a store measures.
+Frame: TypeAlias = Callable[[Array], Array]
 
 # The least and the greatest latitude, longitude and height of the layout `country`.
 COUNTRY = (45.8, 5.9, 200), (47.8, 10.5, 3000)
@@ -62,6 +71,7 @@ QUERIES_PER_S_MAX = 30_000
 IDLE_CORES, SETTLE_S_MAX = 0.2, 15
 DRIFT_M_MAX = 60
 ERROR_M_MAX = 1e-6
+SPHERE_RADIUS_M = 6_371_000
 
 
 def country_points(count: int, rng: Generator) -> Array:
@@ -107,6 +117,14 @@ def ecef(geodetic: Array) -> Array:
         (n + h) * numpy.cos(latitude) * numpy.sin(longitude),
         (n * (1 - e2) + h) * numpy.sin(latitude),
     ]
+
+
+def on_sphere(geodetic: Array) -> Array:
+    """Without heights, [n x 3] in meters. Chords sort as the distances along the sphere do."""
+    latitude, longitude = numpy.radians(geodetic[:, 0]), numpy.radians(geodetic[:, 1])
+    ring = numpy.cos(latitude)
+    unit = numpy.c_[ring * numpy.cos(longitude), ring * numpy.sin(longitude), numpy.sin(latitude)]
+    return SPHERE_RADIUS_M * unit
 
 
 def places(layout: str, stored: Array, count: int, rng: Generator) -> Array:
@@ -248,19 +266,45 @@ def is_exact(axes: Array, place: Array, numbers: list[int], told_m: list[float])
     return all(numpy.allclose(told_m, it, atol=ERROR_M_MAX, rtol=0) for it in (true_m, least_m))
 
 
-def check(store: Anchorhold, stored: Array, asked: Array) -> bool:
+def check_answers(name: str, answer: Answer, stored: Array, asked: Array, frame: Frame) -> bool:
     """Compares whole answers with a scan of all points."""
-    search, axes, right = store.targets()["linearizable"].connect(), ecef(stored).T.copy(), 0
-    for point, place in zip(asked.tolist(), ecef(asked), strict=True):
-        found = search(*point)
-        numbers = [int(it.anchor.properties["number"]) for it in found]
-        told_m = [it.distance_m for it in found]
+    axes, right = frame(stored).T.copy(), 0
+    for point, place in zip(asked.tolist(), frame(asked), strict=True):
+        numbers, told_m = answer(point)
+        if told_m is None:
+            told_m = numpy.linalg.norm(axes[:, numbers].T - place, axis=1).tolist()
         if is_exact(axes, place, numbers, told_m):
             right += 1
         else:
-            print(f"WRONG at {point}: anchors {numbers} at {told_m} m")
-    print(f"exact: {right} of {len(asked)} answers equal brute force over {len(stored):,} anchors")
+            print(f"{name}: WRONG at {point}: anchors {numbers} at {told_m} m")
+    print(f"{name}: {right} of {len(asked)} answers equal brute force over {len(stored):,} anchors")
     return right == len(asked)
+
+
+def check(store: Anchorhold, stored: Array, asked: Array) -> bool:
+    search = store.targets()["linearizable"].connect()
+
+    def answer(point: list[float]) -> tuple[list[int], list[float]]:
+        found = search(*point)
+        numbers = [int(it.anchor.properties["number"]) for it in found]
+        return numbers, [it.distance_m for it in found]
+
+    return check_answers(store.name, answer, stored, asked, ecef)
+
+
+def check_peer(store: PostGis | MongoDb, stored: Array, asked: Array) -> bool:
+    """Checks the anchors and their order, but no distances: MongoDB returns none."""
+
+    def answer(search: Search, point: list[float]) -> tuple[list[int], None]:
+        return [row[store.number_key] for row in search(*point)], None
+
+    are_exact = [
+        check_answers(
+            f"{store.name}, {row}", partial(answer, it.connect()), stored, asked, on_sphere
+        )
+        for row, it in store.sphere_targets().items()
+    ]
+    return all(are_exact)
 
 
 def parse_options() -> argparse.Namespace:
@@ -295,13 +339,17 @@ def parse_options() -> argparse.Namespace:
 def start_peers(started: contextlib.ExitStack, rows: Path) -> list[Store]:
     peers: list[Store] = []
     if programs := postgis_programs():
-        peers.append(PostGis(started, programs, rows))
+        peers += [PostGis(started, programs, rows, replicated) for replicated in (False, True)]
     else:
-        print("PostGIS is not installed, and is left out", file=sys.stderr)
+        say_missing("PostGIS")
+    if has_mongodb():
+        peers.append(MongoDb(started, rows))
+    else:
+        say_missing("MongoDB or pymongo")
     if shutil.which("redis-server"):
         peers.append(Redis(started, rows))
     else:
-        print("Redis is not installed, and is left out", file=sys.stderr)
+        say_missing("Redis")
     return peers
 
 
@@ -341,8 +389,11 @@ def main() -> None:
                 print(f"{store.name}: memory {memory(store)} after the searches", flush=True)
         # The check asks where anchors were moved.
         asked = places(options.layout, stored, max(options.drifted, options.queries), rng)
+        # The peers' rows do not move, so they are checked first.
+        peers = [store for store in stores if isinstance(store, PostGis | MongoDb)]
+        are_exact = [check_peer(peer, stored, asked[: options.queries]) for peer in peers]
         drift(releases[0], stored, asked[: options.drifted], rng)
-        if not check(releases[0], stored, asked[: options.queries]):
+        if not check(releases[0], stored, asked[: options.queries]) or not all(are_exact):
             sys.exit(1)
 
 

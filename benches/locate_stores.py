@@ -1,17 +1,13 @@
 # The type check also runs where the peers are not installed.
 # mypy: disable-error-code="import-not-found, import-untyped"
-"""The stores that locate_peers.py compares: how each is started, loaded and asked."""
+"""The stores that locate_peers.py compares: how each is loaded and asked."""
 
 import contextlib
 import csv
 import importlib
 import itertools
-import os
-import shutil
-import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -23,29 +19,24 @@ import redis
 from common import ROOT, cpu_s, free_port
 from demo import Demo
 from numpy.typing import NDArray
+from peer_servers import MongoReplicaSet, PostGisServers, connect_mongodb, geojson_point
+from peer_servers import once_started as once_started
+from peer_servers import postgis_programs as postgis_programs
 
 Array: TypeAlias = NDArray[Any]
 # From a latitude, a longitude and a height to the store's own list of results.
 Search: TypeAlias = Callable[[float, float, float], Any]
 
 K = 10
-START_S_MAX = 60
 READ_OPTIONS = {
     "linearizable": {"consistency": "CONSISTENCY_LINEARIZABLE"},
     "bounded": {"consistency": "CONSISTENCY_BOUNDED_STALENESS", "max_staleness": {"seconds": 1}},
     "local": {"consistency": "CONSISTENCY_LOCAL"},
 }
-POSTGIS_QUERIES = {
-    "ids on the plane": "id, place <-> st_point(%s, %s, 4326) as distance from anchors",
-    "rows on the sphere": "*, place <-> st_point(%s, %s, 4326)::geography as distance from sphere",
-}
-POSTGRES_SETTINGS = [
-    "--listen_addresses=127.0.0.1",
-    "--unix_socket_directories=",
-    "--shared_buffers=512MB",
-    "--jit=off",
-    "--plan_cache_mode=force_generic_plan",
-]
+PLANE_QUERY = "id, place <-> st_point(%s, %s, 4326) as distance from anchors"
+SPHERE_QUERY = "*, place <-> st_point(%s, %s, 4326)::geography as distance from sphere"
+MONGODB_READ_CONCERNS = ("linearizable", "majority")
+MONGODB_BATCH = 10_000
 REDIS_LATITUDE_DEG_MAX = 85.0
 # Holds 23 of the default points on average, and nearly always K.
 REDIS_RADIUS_M = 750
@@ -87,16 +78,6 @@ def memory_mb(pid: int, field: str = "Rss:") -> float:
 def read_rows(lines: Iterable[str]) -> Iterator[list[str]]:
     """The rows of a CSV file without its header."""
     return itertools.islice(csv.reader(lines), 1, None)
-
-
-def once_started(attempt: Callable[[], Any], refusal: type[Exception]) -> Any:
-    """Repeats a call until a server that is starting accepts it."""
-    deadline = time.monotonic() + START_S_MAX
-    while time.monotonic() < deadline:
-        with contextlib.suppress(refusal):
-            return attempt()
-        time.sleep(0.1)
-    return attempt()
 
 
 def generate_stubs(out: Path) -> None:
@@ -162,59 +143,35 @@ class Anchorhold:
         self.cluster.call("AnchorService/UpdateAnchor", request, self.key)
 
 
-def postgis_programs() -> Path | None:
-    """The programs of a PostgreSQL that has PostGIS: the one on PATH, or one of Debian's."""
-    debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres"), reverse=True)
-    for server in [Path(it) for it in [shutil.which("postgres")] if it] + debian:
-        programs = server.resolve().parent
-        shared = subprocess.check_output([programs / "pg_config", "--sharedir"], text=True)
-        if Path(shared.strip(), "extension/postgis.control").exists():
-            return programs
-    return None
-
-
 class SqlTarget(NamedTuple):
-    """A statement that is parsed and planned once, with results in binary."""
+    """A statement that is parsed and planned once, with results in binary. Servers take turns."""
 
-    url: str
+    urls: tuple[str, ...]
     selection: str
 
     def connect(self) -> Search:
-        cursor = psycopg.connect(self.url, autocommit=True).cursor(binary=True)
+        connections = [psycopg.connect(url, autocommit=True) for url in self.urls]
+        cursors = itertools.cycle([it.cursor(binary=True) for it in connections])
         query = f"select {self.selection} order by distance limit {K}"
 
         def search(latitude: float, longitude: float, _height: float) -> Any:
-            return cursor.execute(query, (longitude, latitude), prepare=True).fetchall()
+            return next(cursors).execute(query, (longitude, latitude), prepare=True).fetchall()
 
         return search
 
 
 class PostGis:
-    """One copy. Distances ignore heights, and on the plane they are in degrees."""
+    """One copy, or three. Distances ignore heights, and on the plane they are in degrees."""
 
-    name = "PostGIS"
+    # Where a row on the sphere has its number.
+    number_key = 1
 
-    def __init__(self, started: contextlib.ExitStack, programs: Path, rows: Path) -> None:
-        data = started.enter_context(tempfile.TemporaryDirectory(prefix="anchorhold-postgis-"))
-        how: dict[str, Any] = {"cwd": data, "stdout": subprocess.DEVNULL}
-        # PostgreSQL refuses to run as root.
-        if os.getuid() == 0:
-            shutil.chown(data, "nobody")
-            how["user"] = "nobody"
-        create = [f"{programs}/initdb", data, "--username=postgres", "--auth=trust", "--no-sync"]
-        create += ["--encoding=UTF8", "--no-locale"]
-        subprocess.run(create, check=True, **how)
-        port = free_port()
-        command = [f"{programs}/postgres", "-D", data, f"--port={port}", *POSTGRES_SETTINGS]
-        server = started.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL, **how))
-        started.callback(server.send_signal, signal.SIGQUIT)
-        self.pid = server.pid
-        self.url = f"postgresql://postgres@127.0.0.1:{port}/postgres"
-        self.sql = once_started(
-            lambda: psycopg.connect(self.url, autocommit=True), psycopg.OperationalError
-        )
-        started.callback(self.sql.close)
-        self.sql.execute("create extension postgis")
+    def __init__(
+        self, started: contextlib.ExitStack, programs: Path, rows: Path, is_replicated: bool = False
+    ) -> None:
+        self.name = "PostGIS with standbys" if is_replicated else "PostGIS"
+        self.servers = PostGisServers(started, programs, is_replicated)
+        self.sql, self.url = self.servers.sql, self.servers.urls[0]
         self.rows = rows.with_name("postgis.tsv")
         with rows.open() as source, self.rows.open("w") as out:
             for number, latitude, longitude, height, surveyor in read_rows(source):
@@ -243,23 +200,89 @@ class PostGis:
         took_s = time.monotonic() - start
         self.sql.execute("vacuum analyze anchors, sphere")
         self.sql.execute("checkpoint")
+        self.servers.wait_for_standbys()
         versions = "select postgis_lib_version(), current_setting('server_version')"
         postgis, postgres = self.sql.execute(versions).fetchone()
         return f"{postgis} on PostgreSQL {postgres}; {took_s:.1f} s to sort and to add the sphere"
 
+    def sphere_targets(self) -> dict[str, Target]:
+        primary = SqlTarget((self.url,), SPHERE_QUERY)
+        if not self.servers.standbys:
+            return {"rows on the sphere": primary}
+        # A standby may lag, as a local read of Anchorhold may.
+        return {"primary": primary, "any": SqlTarget(tuple(self.servers.urls), SPHERE_QUERY)}
+
     def targets(self) -> dict[str, Target]:
-        return {row: SqlTarget(self.url, query) for row, query in POSTGIS_QUERIES.items()}
+        if self.servers.standbys:
+            return self.sphere_targets()
+        return {"ids on the plane": SqlTarget((self.url,), PLANE_QUERY), **self.sphere_targets()}
 
     def pids(self) -> list[int]:
-        children = Path(f"/proc/{self.pid}/task/{self.pid}/children").read_text()
-        return [self.pid, *map(int, children.split())]
+        return [pid for pids in self.servers.pids_by_node() for pid in pids]
 
     def cpu_s(self) -> list[float]:
-        return [cpu_s(self.pids())]
+        return self.servers.cpu_s()
 
     def memory_mb(self) -> list[float]:
         # The proportional size counts the shared buffers once.
-        return [sum(memory_mb(pid, "Pss:") for pid in self.pids())]
+        return [sum(memory_mb(pid, "Pss:") for pid in pids) for pids in self.servers.pids_by_node()]
+
+
+class MongoTarget(NamedTuple):
+    """`$near` with a limit, on the primary."""
+
+    url: str
+    read_concern: str
+
+    def connect(self) -> Search:
+        client = connect_mongodb(self.url, readConcernLevel=self.read_concern)
+        anchors = client.get_database().anchors
+
+        def search(latitude: float, longitude: float, _height: float) -> Any:
+            near = {"$near": {"$geometry": geojson_point(latitude, longitude)}}
+            return list(anchors.find({"place": near}, limit=K))
+
+        return search
+
+
+class MongoDb:
+    """Three copies. A search returns whole documents by their distance on the sphere."""
+
+    name = "MongoDB"
+    number_key = "number"
+
+    def __init__(self, started: contextlib.ExitStack, rows: Path) -> None:
+        self.servers, self.rows = MongoReplicaSet(started), rows
+
+    def load(self) -> None:
+        with self.rows.open() as source:
+            documents = (
+                {
+                    "number": int(number),
+                    "place": geojson_point(float(latitude), float(longitude)),
+                    "height": float(height),
+                    "surveyor": surveyor,
+                }
+                for number, latitude, longitude, height, surveyor in read_rows(source)
+            )
+            while batch := list(itertools.islice(documents, MONGODB_BATCH)):
+                self.servers.anchors.insert_many(batch, ordered=False)
+        self.servers.index_places()
+
+    def prepare_searches(self) -> str:
+        return self.servers.version
+
+    def sphere_targets(self) -> dict[str, Target]:
+        return {level: MongoTarget(self.servers.url, level) for level in MONGODB_READ_CONCERNS}
+
+    def targets(self) -> dict[str, Target]:
+        return self.sphere_targets()
+
+    def cpu_s(self) -> list[float]:
+        return self.servers.cpu_s()
+
+    def memory_mb(self) -> list[float]:
+        return [memory_mb(pid) for pid in self.servers.pids]
 
 
 class RedisTarget(NamedTuple):

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes beside a three-node etcd, interleaved in one run.
+"""Writes beside etcd, MongoDB and PostGIS on three nodes each, interleaved in one run.
 
 Starts a three-node Anchorhold and, if etcd is installed, a three-node etcd on this machine, both
 with an fsync before each acknowledgement; lets closed-loop clients of the same kind (Rust, tonic,
@@ -7,11 +7,16 @@ one connection to a node) create 256-byte values in each in turn, five rounds; p
 Anchorhold's client lets its calls share a stream; the rows "unary" make a gRPC call of each, as
 etcd's does. CPU per write is that of all nodes together, and that of the busiest node, which
 decides on separate machines. With --previous-binary, each release is loaded by its own client.
+
+The rows "Python" compare Anchorhold with a MongoDB replica set and with PostGIS and two standbys,
+where those are installed. Threads of this process load each by its stock driver. They limit the
+rate, so compare CPU time. At the end each must hold as many records as it has acknowledged.
 Everything listens on loopback, lives in a temporary directory and is ended here.
 
     cargo xtask optimize
     cargo build --release --manifest-path benches/etcd-writes/Cargo.toml   # needs protoc
-    python3 benches/write_peers.py
+    python3 -m venv venv && venv/bin/pip install -r benches/requirements.txt
+    venv/bin/python benches/write_peers.py
 """
 
 import argparse
@@ -37,19 +42,22 @@ from common import (
     free_port,
 )
 from demo import Demo, demo
+from locate_stores import generate_stubs
+from peer_servers import NODES, has_mongodb, postgis_programs, say_missing
+from write_stores import Load, MongoDb, PostGis, StockGrpc, Store
 
 BYTES = 256
-NODES = 3
 SHARDS = (1, 12)
 
 
 class Anchorhold:
-    def __init__(self, cluster: Demo) -> None:
+    def __init__(self, name: str, cluster: Demo) -> None:
         self.cluster = cluster
         self.keys = {}
         for shards in SHARDS:
             created = cluster.run("account", "create", f"writes-{shards}", "--shards", str(shards))
             self.keys[shards] = created["api_key"]
+        self.stock_grpc = StockGrpc(name, cluster)
         # Or the one shard is split as it grows, and its later rounds measure several.
         cluster.run("scheduler", "pause")
 
@@ -139,21 +147,38 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
+def start_python_peers(started: contextlib.ExitStack, clients_max: int) -> list[Store]:
+    peers: list[Store] = []
+    if has_mongodb():
+        peers.append(MongoDb(started))
+    else:
+        say_missing("MongoDB or pymongo")
+    if programs := postgis_programs():
+        peers.append(PostGis(started, programs, clients_max))
+    else:
+        say_missing("PostGIS")
+    return peers
+
+
 def main() -> None:
     options = parse_options()
     with contextlib.ExitStack() as started:
-        # etcd starts first and is measured last, which gives it time to elect a leader.
+        folder = started.enter_context(tempfile.TemporaryDirectory(prefix="anchorhold-writes-"))
+        generate_stubs(pathlib.Path(folder))
+        # etcd starts first and is measured late, which gives it time to elect a leader.
         etcd = None
         if shutil.which("etcd") and pathlib.Path(options.etcd_writes).exists():
-            folder = started.enter_context(tempfile.TemporaryDirectory(prefix="anchorhold-writes-"))
             etcd = Etcd(pathlib.Path(folder), options.etcd_writes)
             started.callback(etcd.stop)
         else:
-            print("etcd or benches/etcd-writes is missing: Anchorhold alone", file=sys.stderr)
+            say_missing("etcd or benches/etcd-writes")
+        peers = start_python_peers(started, max(options.clients))
         releases = {
-            name: Anchorhold(started.enter_context(demo(binary)))
+            name: Anchorhold(name, started.enter_context(demo(binary)))
             for name, binary in binaries(options).items()
         }
+        ours = [release.stock_grpc for release in releases.values()]
+        loads = [Load(store, BYTES) for store in [*ours, *peers]]
         cases, seconds = [], options.seconds
         for clients in options.clients:
             for is_unary, shards, name in itertools.product((False, True), SHARDS, releases):
@@ -162,9 +187,16 @@ def main() -> None:
                 cases.append(Case(f"{row}, unary" if is_unary else row, clients, measure))
             if etcd:
                 cases.append(Case("etcd", clients, partial(etcd.measure, clients, seconds)))
+            for load in loads:
+                cases.append(
+                    Case(load.store.name, clients, partial(load.measure, clients, seconds))
+                )
         if options.wait:
             input("ready; Enter starts the rounds\n")
         compare(cases, options.rounds)
+        are_whole = [load.check() for load in loads]
+        if not all(are_whole):
+            sys.exit("a store does not hold exactly the writes that it has acknowledged")
 
 
 if __name__ == "__main__":
