@@ -31,10 +31,11 @@ Needs x86-64 Linux and llvm-bolt-19 (Debian: bolt-19); otherwise the result is a
 A result is kept until the binary changes. Delete it to train again.";
 
 /// A change of these files outdates a result.
-const RECIPE: [&str; 3] = [
+const RECIPE: [&str; 4] = [
     include_str!("optimize.rs"),
     include_str!("optimize/elf.rs"),
     include_str!("optimize/training.rs"),
+    include_str!("optimize/training/notes.rs"),
 ];
 const BUILD: &str = "rustc --profile dist --locked -p anchorhold --bin anchorhold";
 /// BOLT can move functions only if the binary keeps its relocations. It drops them.

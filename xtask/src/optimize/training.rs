@@ -1,7 +1,10 @@
-//! The load that the profile is taken of: the binary's own commands against a demo of three nodes.
+//! The load that the profile is taken of: the binary's own commands, and calls in JSON, against a
+//! demo of three nodes.
 //!
 //! Its sizes, shard count, concurrency and seed differ from those of `benches/`. Code that it does
 //! not run stays as fast as it was.
+
+mod notes;
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -34,8 +37,10 @@ const LOAD: [&str; 17] = [
 /// So many of the first commands also run over TLS.
 const TLS_COMMANDS: usize = 4;
 const BENCH_FLAGS: &str = "--duration 1 --warm-up 100ms --seed 6480";
-/// The small cache makes some reads miss it, as in a large store.
-const DEMO: &str = "demo --data-dir cluster --set disk.state_cache_bytes_max=8388608";
+/// The small cache makes some reads miss it, as in a large store. The short history makes a watch
+/// catch up by listing.
+const DEMO: &str = "demo --data-dir cluster --set disk.state_cache_bytes_max=8388608 \
+                    --set limits.watch_history_bytes_max=1048576";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLLS_MAX: u32 = 1_500;
 
@@ -58,10 +63,16 @@ pub(super) fn run(
         Ok(fs::read_to_string(directory.join("demo.log"))?.contains("Ctrl-C ends"))
     })?;
     let state: Value = serde_json::from_slice(&fs::read(directory.join("cluster/cluster.json"))?)?;
-    let nodes = state["nodes"].as_array().into_iter().flatten();
-    let pids = Vec::from_iter(nodes.filter_map(|node| node["process"]["pid"].as_u64()));
+    let nodes = || state["nodes"].as_array().into_iter().flatten();
+    let pids = Vec::from_iter(nodes().filter_map(|node| node["process"]["pid"].as_u64()));
     ensure!(pids.len() == 3, "only {} of 3 nodes run", pids.len());
-    let loaded = load(client, directory, if has_tls { &LOAD[..TLS_COMMANDS] } else { &LOAD });
+    let addresses = Vec::from_iter(nodes().filter_map(|node| node["client_address"].as_str()));
+    ensure!(addresses.len() == 3, "only {} of 3 nodes have an address", addresses.len());
+    let loaded = if has_tls {
+        load(client, directory, "training --shards 7", &LOAD[..TLS_COMMANDS]).map(drop)
+    } else {
+        load_all(client, directory, &addresses)
+    };
     drop(demo);
     // An orphan stays a zombie where nobody reaps it, as in a container build. It has no `exe`.
     let has_ended = |pid| !Path::new(&format!("/proc/{pid}/exe")).exists();
@@ -71,10 +82,19 @@ pub(super) fn run(
     Ok(pids)
 }
 
-fn load(client: &Path, directory: &Path, lines: &[&str]) -> anyhow::Result<()> {
+fn load_all(client: &Path, directory: &Path, addresses: &[&str]) -> anyhow::Result<()> {
+    load(client, directory, "training --shards 7", &LOAD)?;
+    notes::write_files(directory)?;
+    let key = load(client, directory, "notes", &notes::COMMANDS)?;
+    eprintln!("    calls in JSON");
+    notes::call_in_json(addresses, &key)
+}
+
+/// Runs commands in a new account, given as the arguments of `account create`. Returns its key.
+fn load(client: &Path, directory: &Path, account: &str, lines: &[&str]) -> anyhow::Result<String> {
     let command =
         |line: &str| isolated(client, directory, &format!("{line} --demo cluster -o json"));
-    let account = finish(&mut command("account create training --shards 7"))?;
+    let account = finish(&mut command(&format!("account create {account}")))?;
     let account: Value = serde_json::from_slice(&account)?;
     let key = account["api_key"].as_str().context("the new account has no key")?;
     for (index, line) in lines.iter().enumerate() {
@@ -82,7 +102,7 @@ fn load(client: &Path, directory: &Path, lines: &[&str]) -> anyhow::Result<()> {
         let flags = if line.starts_with("bench") { BENCH_FLAGS } else { "" };
         finish(command(&format!("{line} {flags}")).env("ANCHORHOLD_API_KEY", key))?;
     }
-    Ok(())
+    Ok(key.to_owned())
 }
 
 /// Checks that a binary starts a cluster, serves it, and loses nothing with a zone.
