@@ -64,10 +64,15 @@ class Demo:
 
 
 @contextlib.contextmanager
-def demo(binary: str, *flags: str, nodes_binary: str | None = None) -> Iterator[Demo]:
-    """Runs a demo with one anchor, on `nodes_binary` if that is given."""
+def demo(
+    binary: str, *flags: str, nodes_binary: str | None = None, directory: pathlib.Path | None = None
+) -> Iterator[Demo]:
+    """Runs a demo with one anchor, on `nodes_binary` if that is given.
+
+    With a `directory`, the data stays there, and the next demo resumes it.
+    """
     with tempfile.TemporaryDirectory(prefix="anchorhold-bench-") as name:
-        cluster = Demo(binary, pathlib.Path(name))
+        cluster = Demo(binary, directory or pathlib.Path(name))
         anchors, log = cluster.directory / "one.csv", cluster.directory / "demo.log"
         anchors.write_text("latitude,longitude\n47.0,8.0\n")
         command = [nodes_binary or binary, "demo", *flags]

@@ -1,20 +1,29 @@
 # The type check also runs where the peers are not installed.
 # mypy: disable-error-code="import-not-found, import-untyped"
-"""The notes and the questions of queries.py: each for Anchorhold, in SQL, and by a plain scan."""
+"""The notes and the reads of queries.py: each as a request, in SQL, and by a plain scan."""
 
-import importlib
 import math
 import random
 from collections import Counter
-from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
-import grpc
+import numpy as np
 
 SITE_NOTES = 150
 NEWEST = 20
 TILE_ZOOM = 6
-SERVICES = {"Locate": "Locate", "Localize": "Localization", "CreateToken": "Token"}
+FEW = 10
+MANY = 10_000
+EXPORTED = 50_000
+CHANGED_SITE = "S9"
+NEAREST_PLACES = 24
+# The stores measure on a sphere or on the ellipsoid, which differ by less than this factor.
+DISTANCE_MARGIN = 1.02
+INTERFACES = ("grpc", "json", "python", "typescript", "command")
+
+# Asset numbers, a count for each key, or the size of a map.
+Answer: TypeAlias = list[int] | dict[str, int] | int
 
 
 class Note(NamedTuple):
@@ -27,70 +36,70 @@ class Note(NamedTuple):
     properties: dict[str, str]
 
 
+class Call(NamedTuple):
+    """A request in protobuf's field names, and the same in SQL. A write expects no answer.
+
+    An interface follows the pages of a response, and splits a batch that is too large.
+    """
+
+    method: str
+    request: dict[str, Any]
+    expected: Answer | None
+    sql: str
+    parameters: Sequence[object] | None = None
+
+    def accepts(self, answer: Any) -> bool:
+        if isinstance(self.expected, list) and "order_by" not in self.request:
+            return sorted(answer) == sorted(self.expected)
+        return self.expected is None or bool(answer == self.expected)
+
+
+class Draft(NamedTuple):
+    """What a write changes in a note that was added for it."""
+
+    quality: float = 0
+    map_bytes: int = 0
+
+
+class Store(Protocol):
+    """A cluster or a database with the notes. `CHANGED_SITE` was updated after the load."""
+
+    ids: dict[int, str]
+    """By asset number, for the drafts and for `sample(notes)`."""
+    changed_since: str
+    resume_tokens: list[str]
+    """From before that update, for each of `sizes(notes)`."""
+
+    def add_drafts(self, drafts: list[Note], feature_map: bytes) -> None: ...
+
+    def take_drafts(self) -> dict[int, Draft]:
+        """Removes the drafts, and returns them by asset number."""
+
+
+class Batch(NamedTuple):
+    """The calls of one sample, and the drafts that they must leave."""
+
+    calls: list[Call]
+    drafts: dict[int, Draft] | None = None
+
+
 class Task(NamedTuple):
-    """An answer is a set of asset numbers, a list of them in order, or a count for each key."""
+    """`prepare` makes a number of calls for a store, and is not timed."""
 
     name: str
-    expected: set[int] | list[int] | dict[str, int]
-    ask: Callable[[], object]
-    sql: str
-
-    def ask_postgis(self, connection: Any) -> object:
-        rows = connection.execute(self.sql).fetchall()
-        if isinstance(self.expected, dict):
-            return dict(rows)
-        return type(self.expected)(row[0] for row in rows)
+    prepare: Callable[[Store, int], Batch]
+    interfaces: Sequence[str] = INTERFACES
+    release_min: tuple[int, int] = (0, 0)
+    has_sql: bool = True
 
 
-class Api:
-    """Unary gRPC calls to one node, without retries."""
-
-    def __init__(self, address: str, key: str) -> None:
-        self.address, self.key, self.channel = address, key, grpc.insecure_channel(address)
-
-    def call(self, method: str, **fields: Any) -> Any:
-        service = SERVICES.get(method, "Anchor")
-        messages = importlib.import_module(f"anchorhold.v1.{service.lower()}_service_pb2")
-        request = getattr(messages, f"{method}Request")(**fields).SerializeToString()
-        send: Any = self.channel.unary_unary(f"/anchorhold.v1.{service}Service/{method}")
-        response = send(request, metadata=[("authorization", f"Bearer {self.key}")], timeout=10)
-        return getattr(messages, f"{method}Response").FromString(response)
-
-    def user(self, subject: str) -> "Api":
-        token = self.call("CreateToken", subject=subject, search=True).token
-        return Api(self.address, token)
-
-    def pages(self, method: str, **fields: Any) -> Iterator[Any]:
-        yield (page := self.call(method, **fields))
-        while page.next_page_token:
-            yield (page := self.call(method, **fields, page_token=page.next_page_token))
-
-    def anchors(self, **fields: Any) -> list[Any]:
-        pages = self.pages("ListAnchors", page_size=1000, **fields)
-        return [anchor for page in pages for anchor in page.anchors]
-
-    def newest(self, **conditions: Any) -> list[int]:
-        page = self.call(
-            "ListAnchors", order_by="create_time desc", page_size=NEWEST, filter=conditions
-        )
-        return [asset(it) for it in page.anchors]
-
-    def nearest(self, lat: float, lon: float, **conditions: Any) -> list[int]:
-        near = {"horizontal": {"geo": {"latitude_deg": lat, "longitude_deg": lon}}, "k": 10}
-        found = self.call(
-            "Locate", near_point=near, filter=conditions, require_complete=True
-        ).anchors
-        return [asset(it.anchor) for it in found]
-
-    def counts(self, **fields: Any) -> dict[str, int]:
-        counts: Counter[str] = Counter()
-        for page in self.pages("CountAnchors", **fields):
-            counts.update({it.key: it.count for it in page.groups} if fields else {"": page.count})
-        return counts
+def repeat(*calls: Call) -> Callable[[Store, int], Batch]:
+    """Makes these calls in turns."""
+    return lambda _, count: Batch([calls[it % len(calls)] for it in range(count)])
 
 
-def asset(anchor: Any) -> int:
-    return int(anchor.properties["asset"])
+def repeat_for_store(call: Callable[[Store], Call]) -> Callable[[Store, int], Batch]:
+    return lambda store, count: Batch([call(store)] * count)
 
 
 def make_notes(count: int) -> list[Note]:
@@ -118,6 +127,48 @@ def make_notes(count: int) -> list[Note]:
     return notes
 
 
+def sizes(notes: list[Note]) -> tuple[int, int]:
+    return FEW, min(MANY, len(notes) // 4)
+
+
+def sample(notes: list[Note]) -> list[Note]:
+    """The notes that are read by id."""
+    return random.Random(2).sample(notes, sizes(notes)[1])
+
+
+def changed(notes: list[Note]) -> list[Note]:
+    return [it for it in notes if it.properties["site"] == CHANGED_SITE]
+
+
+def closest(
+    notes: list[Note], count: int, distance: Callable[[float, float], float]
+) -> tuple[Note, float, list[Note]]:
+    """A changed note, a distance from it in degrees, and the `count` notes within that."""
+    center = changed(notes)[0]
+    distances = [distance(abs(it.lat - center.lat), abs(it.lon - center.lon)) for it in notes]
+    reach = sum(sorted(distances)[count - 1 : count + 1]) / 2
+    return center, reach, [it for it, away in zip(notes, distances, strict=True) if away < reach]
+
+
+class Area(NamedTuple):
+    region: dict[str, Any]
+    where: str
+    notes: list[Note]
+
+    def call(self, method: str, **fields: Any) -> Call:
+        request, sql = {"region": self.region, **fields}, f"select * from notes where {self.where}"
+        return Call(method, request, [it.asset for it in self.notes], sql)
+
+
+def square(notes: list[Note], count: int) -> Area:
+    center, half, held = closest(notes, count, max)
+    south, west = center.lat - half, center.lon - half
+    north, east = center.lat + half, center.lon + half
+    edges = {"south_deg": south, "west_deg": west, "north_deg": north, "east_deg": east}
+    box = f"st_intersects(place, st_makeenvelope({west}, {south}, {east}, {north}, 4326))"
+    return Area({"geo_rectangle": edges}, box, held)
+
+
 def tile(note: Note) -> str:
     x, y = note.lon / 360 + 0.5, 0.5 - math.asinh(math.tan(math.radians(note.lat))) / math.tau
     return f"{TILE_ZOOM}/{int(x * 2**TILE_ZOOM)}/{int(y * 2**TILE_ZOOM)}"
@@ -128,110 +179,190 @@ def direction(lat: float, lon: float) -> list[float]:
     return [math.cos(lat) * math.cos(lon), math.cos(lat) * math.sin(lon), math.sin(lat)]
 
 
-def listings(api: Api, notes: list[Note], since: str) -> list[Task]:
-    def task(name: str, where: str, holds: Callable[[Note], bool], **fields: Any) -> Task:
-        expected, sql = (
-            {it.asset for it in notes if holds(it)},
-            f"select * from notes where {where}",
-        )
-        return Task(name, expected, lambda: set(map(asset, api.anchors(**fields))), sql)
+def gets(notes: list[Note]) -> list[Task]:
+    assets = [it.asset for it in sample(notes)]
 
-    site = [it for it in notes if it.properties["site"] == "S7"]
-    (south, *_, north), (west, *_, east) = (
-        sorted(it.lat for it in site),
-        sorted(it.lon for it in site),
-    )
-    edges = {"south_deg": south, "west_deg": west, "north_deg": north, "east_deg": east}
-    box = f"st_intersects(place, st_makeenvelope({west}, {south}, {east}, {north}, 4326))"
+    def by_id(store: Store, count: int) -> Batch:
+        sql = "select * from notes where asset = %s"
+        calls = (Call("GetAnchor", {"id": store.ids[it]}, [it], sql, [it]) for it in assets[:count])
+        return repeat(*calls)(store, count)
 
-    def is_inside(it: Note) -> bool:
-        return south <= it.lat <= north and west <= it.lon <= east
+    def by_alias(asset: int) -> Call:
+        sql = "select * from notes where alias = %s"
+        return Call("GetAnchor", {"id": f"alias:{asset}"}, [asset], sql, [str(asset)])
+
+    def by_ids(size: int) -> Task:
+        def call(store: Store) -> Call:
+            some, sql = assets[:size], "select * from notes where asset = any(%s::bigint[])"
+            ids = [store.ids[it] for it in some]
+            return Call("BatchGetAnchors", {"ids": ids}, some, sql, [some])
+
+        return Task(f"get {size} by id", repeat_for_store(call))
 
     return [
-        task("a site by its rectangle", box, is_inside, region={"geo_rectangle": edges}),
-        task(
-            "a floor",
-            f"{box} and height <= 1",
-            lambda it: is_inside(it) and it.height_m <= 1,
-            region={"geo_rectangle": {**edges, "height_m_max": 1}},
-        ),
-        task(
-            "a property",
-            """properties @> '{"site": "S7"}'""",
-            lambda it: it.properties["site"] == "S7",
-            filter={"properties": {"site": "S7"}},
-        ),
-        task(
-            "a tag",
-            "tags @> '{batch-7}'",
-            lambda it: "batch-7" in it.tags,
-            filter={"tags_all": ["batch-7"]},
-        ),
-        task(
-            "an unquoted number",
-            "asset = 2711",
-            lambda it: it.asset == 2711,
-            filter={"expression": "properties.asset = 2711"},
-        ),
-        task(
-            "open tickets above a priority",
-            """properties @> '{"status": "open"}' and (properties->>'priority')::int > 3""",
-            lambda it: it.properties["status"] == "open" and int(it.properties["priority"]) > 3,
-            filter={"expression": 'properties.status = "open" AND properties.priority > 3'},
-        ),
-        task(
-            "a day's changes",
-            f"updated >= '{since}'",
-            lambda it: it.properties["site"] == "S9",
-            filter={"expression": f'update_time >= "{since}"'},
+        Task("get by id", by_id),
+        Task("get by alias", repeat(*(by_alias(it.asset) for it in notes[-NEWEST:]))),
+        *map(by_ids, sizes(notes)),
+    ]
+
+
+def areas(notes: list[Note]) -> list[Task]:
+    def tasks(index: int, size: int) -> list[Task]:
+        area = square(notes, size)
+        changes = Area(area.region, f"{area.where} and updated > 'epoch'", changed(area.notes))
+
+        def catch_up(store: Store) -> Call:
+            return changes.call("Watch", catch_up=True, resume_token=store.resume_tokens[index])
+
+        return [
+            Task(f"list {size} by rectangle", repeat(area.call("ListAnchors"))),
+            Task(f"watch {size} existing", repeat(area.call("Watch", include_existing=True))),
+            Task(f"catch up among {size}", repeat_for_store(catch_up), release_min=(0, 9)),
+        ]
+
+    site, exported = square(notes, SITE_NOTES), square(notes, min(EXPORTED, len(notes) // 2))
+    floor = Area(
+        {"geo_rectangle": {**site.region["geo_rectangle"], "height_m_max": 1}},
+        f"{site.where} and height <= 1",
+        [it for it in site.notes if it.height_m <= 1],
+    )
+    return [
+        *(task for index, size in enumerate(sizes(notes)) for task in tasks(index, size)),
+        Task(f"list {SITE_NOTES} by rectangle", repeat(site.call("ListAnchors")), ["grpc"]),
+        Task("list a floor", repeat(floor.call("ListAnchors")), ["grpc"]),
+        *(
+            Task(
+                f"export {len(exported.notes)} as {it}",
+                repeat(exported.call("Export", format=it)),
+                ["command"],
+                has_sql=it == "ndjson",
+            )
+            for it in ("ndjson", "csv", "geojson")
         ),
     ]
 
 
-def make_tasks(api: Api, notes: list[Note], since: str) -> list[Task]:
-    """The site S9 has been updated `since` then."""
-    newest, by_age = (
-        [it.asset for it in notes[::-1][:NEWEST]],
-        f"order by created desc limit {NEWEST}",
+def filters(notes: list[Note]) -> list[Task]:
+    """One call with different filters, so one interface is enough."""
+
+    def call(where: str, holds: Callable[[Note], bool], **conditions: Any) -> Call:
+        expected, sql = [it.asset for it in notes if holds(it)], "select * from notes where "
+        return Call("ListAnchors", {"filter": conditions}, expected, sql + where)
+
+    calls = {
+        "list by property": call(
+            """properties @> '{"site": "S7"}'""",
+            lambda it: it.properties["site"] == "S7",
+            properties={"site": "S7"},
+        ),
+        "list by tag": call(
+            "tags @> '{batch-7}'", lambda it: "batch-7" in it.tags, tags_all=["batch-7"]
+        ),
+        "list by unquoted number": call(
+            "asset = 2711", lambda it: it.asset == 2711, expression="properties.asset = 2711"
+        ),
+        "list open above a priority": call(
+            """properties @> '{"status": "open"}' and (properties->>'priority')::int > 3""",
+            lambda it: it.properties["status"] == "open" and int(it.properties["priority"]) > 3,
+            expression='properties.status = "open" AND properties.priority > 3',
+        ),
+        "search within text": call(
+            "strpos(lower(properties->>'text'), 'meter 123') > 0",
+            lambda it: "meter 123" in it.properties["text"],
+            expression='properties.text:"meter 123"',
+        ),
+    }
+    changes = call("updated > 'epoch'", lambda it: it.properties["site"] == CHANGED_SITE)
+
+    def by_change(store: Store) -> Call:
+        expression = f'update_time >= "{store.changed_since}"'
+        return changes._replace(request={"filter": {"expression": expression}})
+
+    return [
+        *(Task(name, repeat(it), ["grpc"]) for name, it in calls.items()),
+        Task("list by change", repeat_for_store(by_change), ["grpc"]),
+    ]
+
+
+def newest(notes: list[Note]) -> list[Task]:
+    expected = [it.asset for it in notes[::-1][:NEWEST]]
+    page = {"order_by": "create_time desc", "page_size": NEWEST}
+
+    def call(request: dict[str, Any], where: str) -> Call:
+        sql = f"select * from notes where {where} order by created desc limit {NEWEST}"
+        return Call("ListAnchors", request, expected, sql)
+
+    mine = call({**page, "filter": {"creator": "me"}}, "creator = 'me'")
+    return [
+        Task(f"newest {NEWEST}", repeat(call(page, "true"))),
+        Task(f"my newest {NEWEST}", repeat(mine), ["grpc"]),
+    ]
+
+
+def near(lat: float, lon: float, k: int, **conditions: Any) -> dict[str, Any]:
+    point = {"horizontal": {"geo": {"latitude_deg": lat, "longitude_deg": lon}}, "k": k}
+    wanted = {"filter": conditions} if conditions else {}
+    return {"near_point": point, "require_complete": True, **wanted}
+
+
+def nearest(notes: list[Note]) -> list[Task]:
+    directions, draw = np.array([direction(it.lat, it.lon) for it in notes]), random.Random(3)
+    order = "order by place::geography <-> st_point(%s, %s, 4326)::geography limit"
+
+    def around_notes(k: int) -> Task:
+        calls: list[Call] = []
+        while len(calls) < NEAREST_PLACES:
+            at = draw.choice(notes)
+            distances = np.linalg.norm(directions - directions[at.asset], axis=1)
+            *found, beyond = map(int, np.argpartition(distances, k)[: k + 1])
+            if distances[found].max() * DISTANCE_MARGIN < distances[beyond]:
+                request, sql = near(at.lat, at.lon, k), f"select * from notes {order} {k}"
+                calls.append(Call("Locate", request, found, sql, [at.lon, at.lat]))
+        return Task(f"nearest {k}", repeat(*calls))
+
+    rare = Call(
+        "Locate",
+        near(47, 8, FEW, creator="new user"),
+        [it.asset for it in notes if it.creator == "new user"],
+        f"select * from notes where creator = 'new user' {order} {FEW}",
+        [8, 47],
     )
-    rare = [it for it in notes if it.creator == "new user"]
-    rare.sort(key=lambda it: math.dist(direction(it.lat, it.lon), direction(47, 8)))
+    # The most whole sites that one search returns.
+    many = 1000 // SITE_NOTES * SITE_NOTES
+    return [*map(around_notes, (FEW, many)), Task("nearest of a new user", repeat(rare), ["grpc"])]
+
+
+def counts(notes: list[Note]) -> list[Task]:
     column = f"floor((st_x(place) / 360 + 0.5) * {2**TILE_ZOOM})"
     row = f"floor((0.5 - asinh(tand(st_y(place))) / 2 / pi()) * {2**TILE_ZOOM})"
     tiles = f"(select {column} x, {row} y, count(*) from notes group by 1, 2) tiles"
+
+    def task(name: str, request: dict[str, Any], expected: Answer, sql: str) -> Task:
+        return Task(name, repeat(Call("CountAnchors", request, expected, sql)))
+
     return [
-        *listings(api, notes, since),
-        Task(
-            "an alias",
-            newest[:1],
-            lambda: [asset(api.call("GetAnchor", id=f"alias:{newest[0]}").anchor)],
-            f"select * from notes where asset = {newest[0]}",
-        ),
-        Task("the newest 20", newest, api.newest, f"select * from notes {by_age}"),
-        Task(
-            "my newest 20",
-            newest,
-            lambda: api.newest(creator="me"),
-            f"select * from notes where creator = 'me' {by_age}",
-        ),
-        Task(
-            "a new user's nearest notes",
-            [it.asset for it in rare],
-            lambda: api.nearest(47, 8, creator="new user"),
-            "select * from notes where creator = 'new user' "
-            "order by place::geography <-> st_point(8, 47, 4326)::geography limit 10",
-        ),
-        Task("a count", {"": len(notes)}, api.counts, "select '', count(*) from notes"),
-        Task(
-            "counts by tile",
+        task("count all", {}, {"": len(notes)}, "select '', count(*) from notes"),
+        task(
+            "count with a filter",
+            {"filter": {"expression": 'properties.status != "open"'}},
+            {"": sum(it.properties["status"] != "open" for it in notes)},
+            "select '', count(*) from notes where properties->>'status' != 'open'",
+        )._replace(interfaces=["grpc"]),
+        task(
+            "count by tile",
+            {"tile_zoom": TILE_ZOOM},
             Counter(map(tile, notes)),
-            lambda: api.counts(tile_zoom=TILE_ZOOM),
             f"select concat_ws('/', {TILE_ZOOM}, x, y), count from {tiles}",
         ),
-        Task(
-            "counts by site",
+        task(
+            "count by site",
+            {"group_by": "properties.site"},
             Counter(it.properties["site"] for it in notes),
-            lambda: api.counts(group_by="properties.site"),
             "select properties->>'site', count(*) from notes group by 1",
         ),
     ]
+
+
+def read_tasks(notes: list[Note]) -> list[Task]:
+    kinds = gets, areas, filters, newest, nearest, counts
+    return [task for kind in kinds for task in kind(notes)]

@@ -1,6 +1,7 @@
-"""The polygons and routes of queries.py. PostGIS says which anchors they hold."""
+"""The polygons and routes of queries.py. PostGIS says which anchors routes and borders hold."""
 
 import json
+import operator
 import random
 import sys
 from itertools import pairwise
@@ -8,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from demo import Demo
-from query_tasks import Api, Note, Task, asset
+from query_clients import Grpc, asset
+from query_tasks import Area, Note, Task, closest, repeat, sizes, square
 
 ROUTE_RADIUS_M = 1_000
 BORDER_RADIUS_M = 5_000
@@ -32,35 +34,32 @@ def along(line: Any, radius_m: float) -> tuple[dict[str, Any], str]:
     return {"corridor": {"lines": [flat(line)], "radius_m": radius_m}}, condition
 
 
-def task(api: Api, sql: Any, name: str, table: str, shape: tuple[dict[str, Any], str]) -> Task:
-    region, query = shape[0], f"select * from {table} where {shape[1]}"
-    expected = {row[0] for row in sql.execute(query)}
-    return Task(name, expected, lambda: set(map(asset, api.anchors(region=region))), query)
+def polygon_tasks(notes: list[Note]) -> list[Task]:
+    def diamond(size: int) -> Task:
+        center, reach, held = closest(notes, size, operator.add)
+        corners = [(1, 0), (0, 1), (-1, 0), (0, -1), (1, 0)]
+        ring = [[center.lon + x * reach, center.lat + y * reach] for x, y in corners]
+        call = Area(*inside([[ring]]), held).call("ListAnchors")
+        return Task(f"list {size} by polygon", repeat(call), release_min=(0, 9))
+
+    return list(map(diamond, sizes(notes)))
 
 
-def shape_tasks(api: Api, sql: Any, notes: list[Note]) -> list[Task]:
-    """A site's polygon, a route across Europe, and a square with as many anchors as the route."""
+def route_tasks(notes: list[Note], sql: Any) -> list[Task]:
+    """A thin diagonal across Europe, and a square with as many anchors."""
     ends = [by(notes, key=lambda it: it.lat + it.lon) for by in (min, max)]
-    line = along([[it.lon, it.lat] for it in ends], ROUTE_RADIUS_M)
-    route = task(api, sql, "a thin diagonal route", "notes", line)
-    half = sorted(max(abs(it.lat - 48), abs(it.lon - 10)) for it in notes)[len(route.expected) - 1]
-    south, west, north, east = 48 - half, 10 - half, 48 + half, 10 + half
-    edges = {"south_deg": south, "west_deg": west, "north_deg": north, "east_deg": east}
-    box = f"st_intersects(place, st_makeenvelope({west}, {south}, {east}, {north}, 4326))"
-    lon, lat = ends[0].lon, ends[0].lat
-    diamond = [
-        [lon + x / 200, lat + y / 200] for x, y in [(1, 0), (0, 1), (-1, 0), (0, -1), (1, 0)]
-    ]
+    region, where = along([[it.lon, it.lat] for it in ends], ROUTE_RADIUS_M)
+    held = [notes[row[0]] for row in sql.execute(f"select asset from notes where {where}")]
+    route, as_many = Area(region, where, held), square(notes, len(held))
     return [
-        task(api, sql, "a site by its polygon", "notes", inside([[diamond]])),
-        route,
-        task(api, sql, "a rectangle with as many", "notes", ({"geo_rectangle": edges}, box)),
+        Task("list along a route", repeat(route.call("ListAnchors")), ["grpc"], (0, 9)),
+        Task("list as many by rectangle", repeat(as_many.call("ListAnchors")), ["grpc"]),
     ]
 
 
 def compare_borders(cluster: Demo, address: str, sql: Any, path: Path) -> None:
     """Compares each polygon feature of a file, with anchors on, beside and far from its edges."""
-    draw, api = random.Random(1), Api(address, cluster.account("borders"))
+    draw, api = random.Random(1), Grpc(address, cluster.account("borders"))
     geometries = [it["geometry"] for it in json.loads(path.read_text())["features"]]
     countries = [
         [it["coordinates"]] if it["type"] == "Polygon" else it["coordinates"] for it in geometries
@@ -85,10 +84,10 @@ def compare_borders(cluster: Demo, address: str, sql: Any, path: Path) -> None:
     for number, country in enumerate(countries):
         shapes = {"inside": inside(country), "along": along(country[0][0], BORDER_RADIUS_M)}
         for name, shape in shapes.items():
-            one = task(api, sql, name, "places", shape)
-            selected += len(one.expected)
+            expected = {row[0] for row in sql.execute(f"select asset from places where {shape[1]}")}
+            selected += len(expected)
             found = set(map(asset, api.anchors(region=shape[0])))
-            others = found.symmetric_difference(one.expected)
+            others = found.symmetric_difference(expected)
             if name == "inside" and others:
                 # Within 1e-12 degrees of an edge, PostGIS rounds, and contradicts itself.
                 disjoint = shape[1].replace("st_intersects", "st_disjoint")
