@@ -6,7 +6,7 @@ import statistics
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
@@ -41,18 +41,22 @@ def used_s(server: Server, before_s: dict[int, float]) -> float:
     return sum(now - before_s.get(pid, 0) for pid, now in clocks_s(server).items())
 
 
-def idle_shares(servers: Iterable[Server]) -> dict[Server, float]:
-    """The share of a core that each takes without calls, once its work in the background ends."""
-
-    def shares() -> dict[Server, float]:
+def idle_shares(servers: set[Server]) -> dict[Server, float]:
+    """The share of a core that each takes without calls: the lower of two readings."""
+    readings = []
+    for _ in range(2):
         before_s, start = {it: clocks_s(it) for it in servers}, time.monotonic()
         time.sleep(IDLE_S)
-        return {it: used_s(it, was) / (time.monotonic() - start) for it, was in before_s.items()}
+        elapsed_s = time.monotonic() - start
+        readings.append({it: used_s(it, before_s[it]) / elapsed_s for it in servers})
+    return {it: min(reading[it] for reading in readings) for it in servers}
 
-    for _ in range(SETTLE_S_MAX // IDLE_S):
-        if max((first := shares()).values()) < IDLE_SHARE_MAX:
-            break
-    return {it: min(share, first[it]) for it, share in shares().items()}
+
+def settle(servers: set[Server]) -> None:
+    """Waits for the work in the background that follows a load or a start."""
+    end = time.monotonic() + SETTLE_S_MAX
+    while time.monotonic() < end and max(idle_shares(servers).values()) > IDLE_SHARE_MAX:
+        pass
 
 
 class Sample(NamedTuple):
@@ -100,9 +104,11 @@ class Row:
 def measure(rows: list[Row], rounds: int, seconds: float) -> None:
     for row in rows:
         row.warm_up(seconds)
+    settle(servers := {server for row in rows for server in row.servers})
     for number in range(rounds):
-        idle = idle_shares({server for row in rows for server in row.servers})
-        print(f"round {number + 1} of {rounds}", file=sys.stderr, flush=True)
+        idle = idle_shares(servers)
+        shares = ", ".join(sorted(f"{it.name} {share:.1%}" for it, share in idle.items()))
+        print(f"round {number + 1} of {rounds}; idle: {shares}", file=sys.stderr, flush=True)
         for row in rows:
             for server in row.servers[:: -1 if number % 2 else 1]:
                 row.samples[server.name].append(row.sample(server, idle[server]))
