@@ -37,7 +37,7 @@ struct Generated {
 
 impl Generated {
     fn anchor(&self, item: u32) -> Anchor {
-        let names = |prefix: &str, count: u32, set: u32| {
+        let names = |prefix: &str, count: u32, set: u32| -> std::collections::BTreeSet<String> {
             (0..count).map(|at| format!("{prefix}{:x}", set * count + at)).collect()
         };
         let forest_points = u32::try_from(FOREST_POINTS).unwrap();
@@ -52,10 +52,10 @@ impl Generated {
                 made.feature_map = Some(FeatureMap::new(format!("{item:x}"), b"m").summary());
             }
             "tags and aliases" => {
-                made.tags = names("", 32, item);
+                made.tags = (&names("", 32, item)).into();
                 made.alias = Some(item.to_string().parse().unwrap());
             }
-            "radio ids" => made.tags = names("radio:", 32, 0),
+            "radio ids" => made.tags = (&names("radio:", 32, 0)).into(),
             "links" => made.links.extend((0..8).map(|at| Link {
                 target: anchor(8 * item + at, 0.0, None).id,
                 position_m: [0.0; 3],
