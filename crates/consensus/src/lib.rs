@@ -72,6 +72,7 @@ pub use host::{BrokenReplica, CallHandler, Host, HostStart, NodeRegistration, fo
 pub use log::fence::Fence;
 pub use read::{ReadLevel, ReadView};
 pub use replica::listener::Listener;
+pub use replica::shared_barrier::SharedBarrier;
 pub use replica::status::{ReplicaStatus, Role};
 pub use replica::view::{PointInTimeView, ViewError};
 pub use replica::{MappedAnchor, Replay, Replica};

@@ -18,6 +18,7 @@ mod raft_config;
 mod read_barrier;
 mod read_index;
 pub(crate) mod read_quorum;
+pub(crate) mod shared_barrier;
 mod snapshot_receiver;
 pub(crate) mod stale_copy;
 pub(crate) mod status;

@@ -36,6 +36,16 @@ pub(crate) struct TimeBounds {
 pub(crate) struct FixedBounds(pub(crate) [[u32; 2]; 2]);
 
 impl Totals {
+    /// Whether [`Self::of`] would compute at most `left` nodes, which are subtracted from that.
+    pub(crate) fn lacks_at_most(node: &Node, left: &mut usize) -> bool {
+        if node.summary.get().is_some() {
+            return true;
+        }
+        let Some(rest) = left.checked_sub(1) else { return false };
+        *left = rest;
+        node.children.iter().all(|child| Self::lacks_at_most(child, left))
+    }
+
     /// The node must not be empty.
     pub(crate) fn of(node: &Node) -> &Self {
         node.summary.get_or_init(|| {

@@ -5,6 +5,7 @@
 
 pub mod alias;
 pub(crate) mod backup;
+mod barriers;
 pub(crate) mod failure;
 mod reads;
 mod router;

@@ -31,7 +31,9 @@ pub(crate) use self::read::millis;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{MergeError, ProposeError, ReadError, Replica, SplitDone, SplitError};
+use anchorhold_consensus::{
+    MergeError, ProposeError, ReadError, Replica, SharedBarrier, SplitDone, SplitError,
+};
 use anchorhold_model::{
     AliasOutcome, Command, Epoch, Key, KeyRange, MergeStep, NodeId, OperationId, Outcome,
     Rejection, ReplicaRole, RequestId, ShardDescriptor, ShardId, ShardState, Timestamp, Write,
@@ -42,12 +44,13 @@ use crate::deadline::Deadline;
 use crate::protocol::{Level, Served, ShardCall, ShardError, ShardReply, ShardRequest};
 
 /// What a request was routed by.
-#[derive(Clone, Copy)]
 struct Routed {
     epoch: Epoch,
     range: KeyRange,
     /// How long a follower waits for its leader, beside the deadline.
     leader_wait_max: Duration,
+    /// The read barrier that the client's call has begun on this node.
+    barrier: Option<Arc<SharedBarrier>>,
 }
 
 impl Core {
@@ -60,9 +63,19 @@ impl Core {
         call: ShardCall,
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
+        self.serve_behind(None, call, deadline).await
+    }
+
+    /// [`Self::serve`] for a read whose call may have a barrier at the replica.
+    async fn serve_behind(
+        &self,
+        barrier: Option<Arc<SharedBarrier>>,
+        call: ShardCall,
+        deadline: &Deadline,
+    ) -> Result<ShardReply, ShardError> {
         let replica = self.host.replica(call.shard).ok_or_else(|| self.absent(&call))?;
         let leader_wait_max = dispatch::leader_wait_max(&call.request, deadline.remaining());
-        let routed = Routed { epoch: call.epoch, range: call.range, leader_wait_max };
+        let routed = Routed { epoch: call.epoch, range: call.range, leader_wait_max, barrier };
         self.check_epoch(&replica, &routed)?;
         if !matches!(call.request, ShardRequest::Merge(_)) {
             check_merging(&replica)?;

@@ -16,6 +16,7 @@ use crate::log::fence::Fence;
 use crate::read::{ReadLevel, ReadView};
 use crate::replica::read_index::{Confirmed, RoundFailure};
 use crate::replica::read_quorum::ReadQuorum;
+use crate::replica::shared_barrier::SharedBarrier;
 use crate::transport::stream::Question;
 use crate::transport::timeout::PeerTimeout;
 
@@ -27,8 +28,13 @@ const ELECTION_WAIT: Duration = Duration::from_millis(200);
 const COMMIT_PATIENCE: Duration = Duration::from_millis(2);
 
 impl Replica {
-    /// One confirmed index: from this replica if it leads, else from the leader.
-    async fn confirm(&self, timeout: Duration) -> Result<u64, RoundFailure> {
+    /// One confirmed index: from this replica if it leads, else from the leader. `sent` has the requests
+    /// that were sent in advance.
+    async fn confirm(
+        &self,
+        timeout: Duration,
+        mut sent: Option<ReadQuorum>,
+    ) -> Result<u64, RoundFailure> {
         // A replica that is removed while a read waits never hears of a leader again.
         self.check_stopped().map_err(RoundFailure::Stopped)?;
         self.note_activity();
@@ -37,6 +43,7 @@ impl Replica {
             return Ok(self.applied.borrow().end.saturating_sub(1));
         }
         if !self.has_live_leader() {
+            sent = None;
             self.note_waiting_call();
             let known = self.leader_and_term();
             let elected = self.until(|metrics| {
@@ -47,8 +54,8 @@ impl Replica {
         }
         // Boxed only if it runs, which keeps the future of every read small.
         let round = async { Box::pin(self.confirm_by_round(timeout)).await };
-        match ReadQuorum::ask(self) {
-            Some(quorum) => quorum.confirm(timeout, round).await,
+        match sent.or_else(|| ReadQuorum::ask(self)) {
+            Some(quorum) => quorum.confirm(self, timeout, round).await,
             None => round.await,
         }
     }
@@ -93,12 +100,19 @@ impl Replica {
         }
     }
 
-    /// Asks for a confirmation until there is one or time is up.
-    async fn confirm_until(&self, deadline: Duration) -> Result<Confirmed, ReadError> {
+    /// Asks for a confirmation until there is one or time is up. The first try uses the requests that
+    /// were sent in advance, at the time beside them.
+    pub(super) async fn confirm_until(
+        &self,
+        deadline: Duration,
+        sent: Option<(Duration, ReadQuorum)>,
+    ) -> Result<Confirmed, ReadError> {
         let shard = self.shard_id();
         let now = || self.freshness.now();
-        match retry_until(deadline, now, |timeout| self.confirm(timeout)).await {
-            Ok(confirmed) => {
+        let (sent_at, mut sent) = sent.unzip();
+        match retry_until(deadline, now, |timeout| self.confirm(timeout, sent.take())).await {
+            Ok(Confirmed { asked, index }) => {
+                let confirmed = Confirmed { asked: sent_at.unwrap_or(asked), index };
                 self.freshness.note(confirmed);
                 Ok(confirmed)
             }
@@ -150,11 +164,12 @@ impl Replica {
         level: ReadLevel,
         timeout: Duration,
     ) -> Result<ReadView, ReadError> {
-        self.read_barrier_within(level, timeout, timeout).await
+        self.read_barrier_within(level, timeout, timeout, None).await
     }
 
     /// As [`read_barrier`](Self::read_barrier), for who may ask another replica: once the leader has said
-    /// what is committed, this one has `lag_max` to apply it.
+    /// what is committed, this one has `lag_max` to apply it. A linearizable read takes the read index of
+    /// its call's `shared` barrier.
     ///
     /// # Errors
     /// [`ReadError`] if that is not reached in time.
@@ -163,6 +178,7 @@ impl Replica {
         level: ReadLevel,
         timeout: Duration,
         lag_max: Duration,
+        shared: Option<&SharedBarrier>,
     ) -> Result<ReadView, ReadError> {
         let shard = self.shard_id();
         self.check_stopped().map_err(|reason| ReadError::Stopped { shard, reason })?;
@@ -174,8 +190,11 @@ impl Replica {
         let patience = || deadline.saturating_sub(self.freshness.now()).min(lag_max);
         match level {
             ReadLevel::Linearizable => {
-                let confirmed = self.confirm_until(deadline).await?;
-                self.wait_applied(confirmed.index, patience()).await?;
+                let index = match shared.filter(|shared| shared.is_of(self)) {
+                    Some(shared) => shared.index(self, deadline).await?,
+                    None => self.confirm_until(deadline, None).await?.index,
+                };
+                self.wait_applied(index, patience()).await?;
                 Ok(self.view(Some(Duration::ZERO)))
             }
             ReadLevel::BoundedStaleness { staleness_max } => {
@@ -188,7 +207,7 @@ impl Replica {
                         return Ok(self.view(Some(staleness)));
                     }
                 }
-                let confirmed = self.confirm_until(deadline).await?;
+                let confirmed = self.confirm_until(deadline, None).await?;
                 self.wait_applied(confirmed.index, patience()).await?;
                 // Judged where the view is taken: waiting took time too.
                 let staleness = self.freshness.now().saturating_sub(confirmed.asked);
@@ -226,7 +245,7 @@ impl Replica {
     async fn fetch_commit(&self, timeout: Duration) -> Infallible {
         tokio::time::sleep(COMMIT_PATIENCE).await;
         if !self.is_leader() {
-            drop(self.confirm(timeout).await);
+            drop(self.confirm(timeout, None).await);
         }
         std::future::pending().await
     }
@@ -274,7 +293,7 @@ impl Replica {
 async fn retry_until<Attempt: Future<Output = Result<u64, RoundFailure>>>(
     deadline: Duration,
     now: impl Fn() -> Duration,
-    confirm: impl Fn(Duration) -> Attempt,
+    mut confirm: impl FnMut(Duration) -> Attempt,
 ) -> Result<Confirmed, RoundFailure> {
     loop {
         let asked = now();

@@ -18,7 +18,7 @@ use anchorhold_model::NodeId;
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Replica;
 use super::read_index::RoundResult;
@@ -42,12 +42,13 @@ const LEADER_READS_MAX: usize = 64;
 /// What the reads of one replica share.
 pub(super) struct QuorumState {
     avoided: AvoidedVoters,
-    leader_reads: Semaphore,
+    leader_reads: Arc<Semaphore>,
 }
 
 impl Default for QuorumState {
     fn default() -> Self {
-        Self { avoided: AvoidedVoters::default(), leader_reads: Semaphore::new(LEADER_READS_MAX) }
+        let leader_reads = Arc::new(Semaphore::new(LEADER_READS_MAX));
+        Self { avoided: AvoidedVoters::default(), leader_reads }
     }
 }
 
@@ -69,18 +70,17 @@ impl AvoidedVoters {
 }
 
 /// The requests of one read.
-pub(super) struct ReadQuorum<'a> {
-    replica: &'a Replica,
+pub(super) struct ReadQuorum {
     /// The replicas that have not confirmed yet. The last one is awaited first.
     pending: Vec<(u64, Arc<Peer>, Answer)>,
     /// The leader's read index, once it is known.
     index: Option<u64>,
-    _permit: Option<SemaphorePermit<'a>>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl<'a> ReadQuorum<'a> {
+impl ReadQuorum {
     /// Sends the requests. `None` if the read needs a round of heartbeats.
-    pub(super) fn ask(replica: &'a Replica) -> Option<Self> {
+    pub(super) fn ask(replica: &Replica) -> Option<Self> {
         let own = own_state(replica).ok()?;
         let (leader, stored) = {
             let metrics = replica.raft.metrics();
@@ -89,9 +89,10 @@ impl<'a> ReadQuorum<'a> {
         };
         let (own_id, members) = (replica.replica_id.0, stored.membership());
         let membership = stored.log_id().as_ref().map(to_wire_log_id);
-        let mut quorum = Self { replica, pending: Vec::new(), index: None, _permit: None };
+        let mut quorum = Self { pending: Vec::new(), index: None, _permit: None };
         if leader == own_id {
-            quorum._permit = Some(replica.read_quorum.leader_reads.try_acquire().ok()?);
+            let permits = Arc::clone(&replica.read_quorum.leader_reads);
+            quorum._permit = Some(permits.try_acquire_owned().ok()?);
             quorum.index = Some(leader_index(replica, own.term, membership)?);
         }
         let asked = choose(members.get_joint_config(), own_id, leader, &nearest(replica, members))?;
@@ -113,19 +114,20 @@ impl<'a> ReadQuorum<'a> {
     /// Waits for the read index. `round` is started if a response is late or a rejection.
     pub(super) async fn confirm(
         mut self,
+        replica: &Replica,
         timeout: Duration,
         round: impl Future<Output = RoundResult>,
     ) -> RoundResult {
         let round_trips = self.pending.iter().map(|(_, peer, _)| peer.liveness().round_trip());
         let round_trip = round_trips.max().flatten().unwrap_or_default();
-        let delay = hedge_delay(round_trip, self.replica.fitness.slack(), timeout);
+        let delay = hedge_delay(round_trip, replica.fitness.slack(), timeout);
         let is_late = match tokio::time::timeout(delay, self.collect()).await {
             Ok(Some(index)) => return Ok(index),
             Ok(None) => false,
             Err(_) => true,
         };
         if let Some((voter, peer, _)) = self.pending.last() {
-            self.replica.read_quorum.avoided.add(*voter, self.replica.freshness.now());
+            replica.read_quorum.avoided.add(*voter, replica.freshness.now());
             // A learner's node does not watch the voters by itself, and may lack their round trips.
             peer.liveness().watch();
         }

@@ -25,6 +25,17 @@ pub fn page(
     candidates::of_listing(context, index, query, |scan| first(scan, query, order, after, sight))
 }
 
+/// Whether the work of [`page`] is bounded by the limit: it opens a leaf and reads a row for each anchor.
+/// A filter or a viewer may reject any number of rows, and a place may lie within the times of every leaf.
+pub fn is_direct(index: &ReplicaIndex, query: &Listing<'_>, after: Option<SortKey>) -> bool {
+    let Listing { filter, region, .. } = query;
+    after.is_none()
+        && region.is_none()
+        && filter.is_empty()
+        && filter.viewer.is_none()
+        && index.summaries(filter).is_some_and(|summaries| summaries.knows_most_times())
+}
+
 fn first(
     scan: CandidateScan<'_>,
     query: &Listing<'_>,

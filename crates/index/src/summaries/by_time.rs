@@ -15,6 +15,9 @@ use crate::rank_queue::RankQueue;
 use crate::search::{NoAnswer, TimeLimit};
 use crate::totals::{TimeBounds, Totals};
 
+/// Nodes whose totals a short search may have to compute, at most.
+const UNCACHED_NODES_MAX: usize = 64;
+
 pub(crate) struct ByTime<'a> {
     /// Ascending and disjoint.
     ranges: &'a [KeyRange],
@@ -29,6 +32,12 @@ pub(crate) struct ByTime<'a> {
 }
 
 impl SummaryView {
+    /// Whether all but a few nodes have cached the bounds of their times.
+    pub(crate) fn knows_most_times(&self) -> bool {
+        let (Summaries { public, restricted }, mut left) = (&self.summaries, UNCACHED_NODES_MAX);
+        [public, restricted].iter().all(|tree| Totals::lacks_at_most(tree.set.root(), &mut left))
+    }
+
     /// The part of it that [`ByTime`] does not walk: the restricted anchors of a token's lists.
     pub(crate) fn listed_only(&self) -> Self {
         let restricted = self.lists.as_ref().map(|_| self.summaries.restricted.clone());

@@ -72,6 +72,25 @@ fn a_range_of_time_and_the_first_of_an_order_skip_most_of_the_tree() {
 }
 
 #[test]
+fn an_order_is_direct_only_from_its_start_without_conditions_and_with_cached_times() {
+    let mut world = notes();
+    let (ranges, everything) = (&[KeyRange::of_account(ACCOUNT)], &FilterSpec::default());
+    let query = Listing { ranges, space: None, region: None, filter: everything, limit: 3 };
+    assert!(!ordered::is_direct(&world.index, &query, None));
+    let start = (Order::from_wire("create_time").unwrap().unwrap(), None);
+    let page =
+        ordered::page(world.context(), Some(&world.index), &query, start, &mut world.sight());
+    let (anchors, stop) = page.unwrap();
+    world.write(anchors[0].id, None);
+    assert!(ordered::is_direct(&world.index, &query, None));
+    assert!(!ordered::is_direct(&world.index, &query, stop));
+    let of_token = FilterSpec { viewer: Some(Arc::default()), ..FilterSpec::default() };
+    for filter in [&filter("tags:*"), &of_token] {
+        assert!(!ordered::is_direct(&world.index, &Listing { filter, ..query }, None));
+    }
+}
+
+#[test]
 fn a_nearest_search_for_a_rare_term_meets_no_other_anchor() {
     let world = notes();
     let filter = &filter("properties.asset IN (7, 7000, 14000)");

@@ -9,6 +9,7 @@ use anchorhold_proto::Failure;
 use anchorhold_proto::query::Grouping;
 use futures::StreamExt as _;
 
+use super::barriers::Barriers;
 use super::list::{from, salvageable, wave, wave_width_max};
 use super::router::{Asked, Router, keeps_changing, rounds};
 use super::{Contributions, PageQuery};
@@ -37,8 +38,11 @@ pub(crate) async fn page(
     // A shard that stops early wastes the work of those after it. One that reads few rows hardly does.
     let reads_rows = grouping.needs_rows() || !query.filter.is_empty();
     let mut width = if reads_rows { 1 } else { wave_width_max(core) };
+    let mut barriers = Barriers::default();
     while !ranges.is_empty() && page.next.is_none() {
-        match ask_wave(router, (query, grouping), width, &mut ranges, &mut page).await {
+        match ask_wave(router, (query, grouping), width, &mut barriers, &mut ranges, &mut page)
+            .await
+        {
             Ok(true) => width = wave_width_max(core).min(2 * width),
             Ok(false) => width = 1,
             Err(Asked::Moved) => {
@@ -64,11 +68,13 @@ async fn ask_wave(
     router: Router<'_>,
     (query, grouping): (&PageQuery, &Grouping),
     width: usize,
+    barriers: &mut Barriers,
     ranges: &mut Vec<KeyRange>,
     page: &mut CountPage,
 ) -> Result<bool, Asked> {
-    let mut answers = wave(router, query, ranges, width, |list| (list, grouping.clone()))?;
-    while let Some((end, answer)) = answers.next().await {
+    let request = |list| (list, grouping.clone());
+    let mut answers = wave(router, query, ranges, width, Some(barriers), request)?;
+    while let Some((keys, answer)) = answers.next().await {
         let ((counts, next), served) = answer?;
         // One shard's counts fit an empty page, so a full page has a last anchor.
         if !page.counts.merge(counts) {
@@ -76,7 +82,7 @@ async fn ask_wave(
             return Ok(false);
         }
         page.contributions.note(served);
-        *ranges = next.or(end).map_or_else(Vec::new, |start| from(ranges, start));
+        *ranges = next.or(keys.end).map_or_else(Vec::new, |start| from(ranges, start));
         if next.is_some() {
             return Ok(false);
         }

@@ -1,7 +1,8 @@
 //! Listings in id order across shards.
 //!
 //! Shards are asked in waves, which double while they add little to the page. Answers are taken in key
-//! order, and those after the page's end are dropped.
+//! order, and those after the page's end are dropped. Once a page is likely to need many shards, their
+//! barriers begin ahead of the waves.
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 
 use super::Contributions;
+use super::barriers::Barriers;
 use super::reads::ShardRead;
 use super::router::{Asked, Router, keeps_changing, rounds};
 use crate::core::Core;
@@ -198,6 +200,9 @@ impl Core {
         let reserve = deadline.remaining() / 2;
         let mut reroutings = rounds(deadline);
         let (mut width, width_max) = (1, wave_width_max(self));
+        // A later page, or one without a filter, is often filled by its first shard.
+        let mut barriers =
+            (query.after.is_none() && !query.filter.is_empty()).then(Barriers::default);
         while let Some(first) = ranges.first().copied() {
             let has_advanced = begun != Some(first.start);
             let must_end = || !query.passes_over && has_advanced && deadline.remaining() < reserve;
@@ -214,7 +219,9 @@ impl Core {
             let deadline = share.as_ref().unwrap_or(deadline);
             let router = Router { core: self, read: &query.read, deadline };
             let before = page.anchors.len();
-            let asked = ask_wave(router, query, width, &mut ranges, &mut page).await;
+            let ahead =
+                if width == 1 { barriers.as_mut() } else { Some(barriers.get_or_insert_default()) };
+            let asked = ask_wave(router, query, width, ahead, &mut ranges, &mut page).await;
             let (added, room) = (page.anchors.len() - before, query.limit - page.anchors.len());
             width = if asked.is_ok() && 2 * added < room { width_max.min(2 * width) } else { 1 };
             let first = ranges.first().copied().unwrap_or(first);
@@ -258,9 +265,8 @@ pub(super) fn wave_width_max(core: &Core) -> usize {
     core.limits.fan_out_max.clamp(1, WAVE_SHARDS_MAX)
 }
 
-/// The answers of a wave in key order, each after the end of its shard's keys.
-type Answers<'a, Reply> =
-    FuturesOrdered<BoxFuture<'a, (Option<Key>, Result<(Reply, Served), Asked>)>>;
+/// The answers of a wave in key order, each after the keys of its shard that were left.
+type Answers<'a, Reply> = FuturesOrdered<BoxFuture<'a, (KeyRange, Result<(Reply, Served), Asked>)>>;
 
 /// Sends the first `width` shards of the ranges what `request` makes of their parts of a listing.
 pub(super) fn wave<'a, R: ShardRead + Send + 'a>(
@@ -268,6 +274,7 @@ pub(super) fn wave<'a, R: ShardRead + Send + 'a>(
     query: &'a PageQuery,
     ranges: &[KeyRange],
     width: usize,
+    mut barriers: Option<&mut Barriers>,
     request: impl Fn(ListQuery) -> R + Copy + Send + 'a,
 ) -> Result<Answers<'a, R::Reply>, Asked> {
     let table = router.core.routes.table();
@@ -277,14 +284,15 @@ pub(super) fn wave<'a, R: ShardRead + Send + 'a>(
         let Some(shard) = table.of_key(first.start).cloned() else { break };
         let inside = unasked.iter().map(|range| range.intersect(&shard.range));
         let ranges: Vec<KeyRange> = inside.filter(|range| !range.is_empty()).collect();
-        let end = shard.range.end;
-        unasked = end.map_or_else(Vec::new, |end| from(&unasked, end));
+        let keys = KeyRange { start: first.start, end: shard.range.end };
+        let barrier = barriers.as_mut().and_then(|it| it.of(router, &shard, &unasked));
+        unasked = keys.end.map_or_else(Vec::new, |end| from(&unasked, end));
         answers.push_back(Box::pin(async move {
             let PageQuery { space, limit, .. } = *query;
             let (region, filter) = (query.region.clone(), query.filter.clone());
             let list =
                 move |read| request(ListQuery { ranges, space, region, filter, limit, read });
-            (end, router.ask(&shard, list).await)
+            (keys, router.ask_behind(barrier.as_ref(), &shard, list).await)
         }));
     }
     if answers.is_empty() { Err(Asked::Failed(router.unowned())) } else { Ok(answers) }
@@ -296,19 +304,21 @@ async fn ask_wave(
     router: Router<'_>,
     query: &PageQuery,
     width: usize,
+    barriers: Option<&mut Barriers>,
     ranges: &mut Vec<KeyRange>,
     page: &mut Page,
 ) -> Result<(), Asked> {
     let limit = query.limit - page.anchors.len();
-    let mut answers = wave(router, query, ranges, width, move |it| ListQuery { limit, ..it })?;
-    while let Some((end, answer)) = answers.next().await {
+    let request = move |it| ListQuery { limit, ..it };
+    let mut answers = wave(router, query, ranges, width, barriers, request)?;
+    while let Some((keys, answer)) = answers.next().await {
         let ((mut anchors, next), served) = answer?;
         let room = query.limit - page.anchors.len();
         let next = anchors.get(room).map(|anchor| anchor.id.key()).or(next);
         anchors.truncate(room);
         page.anchors.extend(anchors);
         page.contributions.note(served);
-        *ranges = next.or(end).map_or_else(Vec::new, |start| from(ranges, start));
+        *ranges = next.or(keys.end).map_or_else(Vec::new, |start| from(ranges, start));
         if next.is_some() || is_full(query, page) {
             break;
         }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use anchorhold_consensus::SharedBarrier;
 use anchorhold_model::{AnchorId, Key, ShardDescriptor, ShardId, Timestamp};
 use anchorhold_proto::convert::{ReadLevel, ReadSpec};
 use anchorhold_proto::{Demand, Failure, Reason, SessionToken};
@@ -15,6 +16,7 @@ use super::{Contributions, fan_out};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::protocol::{Level, Read, Seen, Served, ShardError};
+use crate::shard::dispatch::ask_boxed;
 
 /// Rounds of routing that one request takes, at most: each begins because a shard has changed.
 const ROUTINGS_MAX: usize = 8;
@@ -48,8 +50,19 @@ impl Router<'_> {
         shard: &Arc<ShardDescriptor>,
         query: impl FnOnce(Read) -> R,
     ) -> Result<(R::Reply, Served), Asked> {
+        self.ask_behind(None, shard, query).await
+    }
+
+    /// The same, with the barrier that the call has at the shard's replica on this node.
+    pub(super) async fn ask_behind<R: ShardRead>(
+        self,
+        barrier: Option<&Arc<SharedBarrier>>,
+        shard: &Arc<ShardDescriptor>,
+        query: impl FnOnce(Read) -> R,
+    ) -> Result<(R::Reply, Served), Asked> {
         let read = read_at(shard, self.read).map_err(Asked::Failed)?;
-        let reply = self.core.ask(shard, query(read).request(), self.deadline).await;
+        let request = query(read).request();
+        let reply = ask_boxed(self.core, shard, &request, barrier, self.deadline).await;
         let reply = reply.and_then(|reply| {
             let served = reply.served().copied();
             R::reply(reply).zip(served).ok_or_else(unexpected)

@@ -149,7 +149,7 @@ impl Chunk {
         deadline: &Deadline,
     ) -> (Self, Result<ShardReply, ShardError>) {
         let request = ShardRequest::Write { commands: mem::take(&mut self.commands) };
-        let answer = ask_boxed(core, &self.shard, &request, deadline).await;
+        let answer = ask_boxed(core, &self.shard, &request, None, deadline).await;
         if let ShardRequest::Write { commands } = request {
             self.commands = commands;
         }

@@ -200,7 +200,8 @@ pub(crate) async fn read_index(core: &Core) -> Option<u64> {
     // This node need not have applied it: its disk may be slow.
     let replica = core.host.catalog_replica();
     let timeout = READ_TIMEOUT + NodeLiveness(&core.host).starvation_delay();
-    match replica.read_barrier_within(ReadLevel::Linearizable, timeout, Duration::ZERO).await {
+    match replica.read_barrier_within(ReadLevel::Linearizable, timeout, Duration::ZERO, None).await
+    {
         Ok(_) => replica.status().applied_index,
         Err(ReadError::Behind { needed, .. }) => Some(needed),
         Err(ReadError::NoLeader { .. } | ReadError::Stopped { .. }) => None,

@@ -109,6 +109,15 @@ impl RouteTable {
             .filter(move |shard| shard.range.overlaps(&range))
     }
 
+    /// The shards that own some key of ascending and disjoint ranges, each once, in key order.
+    pub(crate) fn owners(
+        &self,
+        ranges: &[KeyRange],
+    ) -> impl Iterator<Item = &Arc<ShardDescriptor>> {
+        let (shards, mut last) = (ranges.iter().flat_map(|range| self.overlapping(range)), None);
+        shards.filter(move |shard| last.replace(shard.shard_id) != Some(shard.shard_id))
+    }
+
     /// All shards in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<ShardDescriptor>> {
         self.by_start.values()

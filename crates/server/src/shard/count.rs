@@ -20,7 +20,7 @@ pub(super) async fn serve(
     routed: &Routed,
     deadline: &Deadline,
 ) -> Result<ShardReply, ShardError> {
-    let look = |context: Context<'_>, index: Option<&ReplicaIndex>, sight: &mut Sight| {
+    let count = |context: Context<'_>, index: Option<&ReplicaIndex>, sight: &mut Sight| {
         // Most rows are not read, so only the index knows of the expiries that are due.
         if let Some((index, until)) = core.indexes.shard(replica.shard_id()).zip(sight.due_until) {
             sight.due = index.first_expiry(&query.filter, sight.shard_time, until);
@@ -29,6 +29,9 @@ pub(super) async fn serve(
             return Ok((GroupCounts::default(), None));
         }
         count::page(context, index, &query.listing(), &grouping, sight)
+    };
+    let look = |context: Context<'_>, index: Option<&ReplicaIndex>, sight: &mut Sight| {
+        core.offload.blocking(|| count(context, index, sight))
     };
     let ((counts, next), served) =
         read_candidates(core, replica, &query, routed, deadline, &look).await?;

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_consensus::{CallError, NodeLiveness};
+use anchorhold_consensus::{CallError, NodeLiveness, SharedBarrier};
 use anchorhold_model::catalog::CatalogState;
 use anchorhold_model::{Command, NodeId, ShardDescriptor};
 use anchorhold_proto::limits;
@@ -74,23 +74,24 @@ impl Core {
         request: ShardRequest,
         deadline: &Deadline,
     ) -> Result<ShardReply, ShardError> {
-        ask_boxed(self, shard, &request, deadline).await
+        ask_boxed(self, shard, &request, None, deadline).await
     }
 }
 
-/// [`Core::ask`] for a caller that keeps its request. Not `async`, so that the future is compiled once,
-/// here, and not in each module that awaits it.
+/// [`Core::ask`] for a caller that keeps its request, or has a barrier at the replica here. Not `async`, so
+/// that the future is compiled once, here, and not in each module that awaits it.
 #[inline(never)]
 pub(crate) fn ask_boxed<'a>(
     core: &'a Core,
     shard: &'a ShardDescriptor,
     request: &'a ShardRequest,
+    barrier: Option<&'a Arc<SharedBarrier>>,
     deadline: &'a Deadline,
 ) -> BoxFuture<'a, Result<ShardReply, ShardError>> {
     Box::pin(async move {
         let begun = core.clock.monotonic();
         let (preferred, _forwarded) = affinity::preferred(core, shard, request).unzip();
-        let answer = Dispatch { core, shard, request, deadline, preferred }.run().await;
+        let answer = Dispatch { core, shard, request, barrier, deadline, preferred }.run().await;
         let now = core.clock.monotonic();
         let outcome = match &answer {
             // The caller routes anew, and its client sees no error.
@@ -121,6 +122,7 @@ struct Dispatch<'a> {
     core: &'a Core,
     shard: &'a ShardDescriptor,
     request: &'a ShardRequest,
+    barrier: Option<&'a Arc<SharedBarrier>>,
     deadline: &'a Deadline,
     /// Asked before the replica here.
     preferred: Option<NodeId>,
@@ -331,7 +333,7 @@ impl<'a> Dispatch<'a> {
         let (budget_ms, range) = (budget_ms(timeout), shard.range);
         let call = ShardCall { shard: shard_id, epoch, range, budget_ms, request };
         if is_here {
-            return core.serve(call, &core.deadline(timeout)).await;
+            return core.serve_behind(self.barrier.cloned(), call, &core.deadline(timeout)).await;
         }
         counter!(name::FORWARDED_TOTAL, "kind" => kind).increment(1);
         let via = needs_leader.then(|| relay::choose(core, node)).flatten();

@@ -21,7 +21,12 @@ pub(super) async fn serve(
     deadline: &Deadline,
 ) -> Result<ShardReply, ShardError> {
     let look = |context: Context<'_>, index: Option<&ReplicaIndex>, sight: &mut Sight| {
-        ordered::page(context, index, &query.listing(), (order, after), sight)
+        let (listing, mut page) = (query.listing(), Ok((Vec::new(), None)));
+        let is_direct = index.is_some_and(|index| ordered::is_direct(index, &listing, after));
+        core.read_records(if is_direct { listing.limit } else { usize::MAX }, &mut || {
+            page = ordered::page(context, index, &listing, (order, after), sight);
+        });
+        page
     };
     let ((anchors, stop), served) =
         read_candidates(core, replica, &query, routed, deadline, &look).await?;

@@ -225,6 +225,9 @@ impl Core {
                 Some(due) if sight.may_tick => {
                     ticks += 1;
                     self.ask_for_tick(replica, due, deadline).await?;
+                    if let Some(barrier) = &routed.barrier {
+                        barrier.reset();
+                    }
                 }
                 Some(_) | None => return Ok((seen, view)),
             }
@@ -246,7 +249,8 @@ impl Core {
         let share = left.min(routed.leader_wait_max + slack);
         let (left, lag_max) =
             if replica.is_leader() { (left, Duration::MAX) } else { (share, lag_max) };
-        let mut view = replica.read_barrier_within(level, left, lag_max).await?;
+        let shared = routed.barrier.as_deref();
+        let mut view = replica.read_barrier_within(level, left, lag_max, shared).await?;
         let viewed = self.clock.monotonic();
         if let Some(seen) = read.at_least {
             let incarnation = view.shard.descriptor.epoch.incarnation;
@@ -304,11 +308,11 @@ impl Core {
     }
 }
 
-/// What a read makes of its candidates.
+/// What a read makes of its candidates. It leaves the async threads itself, unless its work is short.
 type Look<'a, T> =
     dyn Fn(Context<'_>, Option<&ReplicaIndex>, &mut Sight) -> Result<T, NoAnswer> + Sync + 'a;
 
-/// Waits as a listing does, and then looks at a query's candidates off the async threads.
+/// Waits as a listing does, and then looks at a query's candidates.
 pub(super) async fn read_candidates<T>(
     core: &Core,
     replica: &Arc<Replica>,
@@ -323,7 +327,7 @@ pub(super) async fn read_candidates<T>(
         let index = core.indexes.shard(replica.shard_id());
         let index = index.filter(|it| it.has_reached(view.shard.revision, view.shard.shard_time));
         let (rows, index) = (ReplicaRows(replica), index.as_deref().map(|it| &**it));
-        Ok(core.offload.blocking(|| look(rows.context(&view.shard, deadline), index, sight))?)
+        Ok(look(rows.context(&view.shard, deadline), index, sight)?)
     };
     let (seen, view) =
         core.read(replica, &query.read, routed, deadline, account, &mut look_at).await?;

@@ -1,6 +1,7 @@
 //! Expressions, orders and counts.
 
 mod expressions;
+mod many_shards;
 mod plain_scan;
 mod shapes;
 
