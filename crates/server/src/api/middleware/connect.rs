@@ -12,6 +12,7 @@ mod filter;
 mod get;
 mod json;
 mod mask;
+mod response;
 mod upload;
 
 use std::mem;

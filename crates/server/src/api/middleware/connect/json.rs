@@ -1,6 +1,5 @@
 //! Converts messages between protobuf's JSON mapping and its binary form, by the API's descriptors.
 //!
-//! Responses state fields that have their default value, so that a latitude of 0 is there to be read.
 //! A request is scanned before it is parsed, because parsing takes far more memory than the text.
 
 use std::collections::BTreeMap;
@@ -16,13 +15,14 @@ use futures::TryStreamExt as _;
 use http_body_util::{BodyStream, StreamBody};
 use hyper::body::Frame;
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions, Value};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, Value};
 use prost_types::field_descriptor_proto::Type;
 use prost_types::method_options::IdempotencyLevel;
 use prost_types::{FieldMask, FileDescriptorSet};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::response::ResponseSchema;
 use super::{COMPRESSED, charset, envelope, filter, mask, split_envelope};
 use crate::api::middleware::request_budget::{HEADER_BYTES, Meter, RequestBudget, Reservation};
 use crate::limits::fair_budget::Share;
@@ -65,7 +65,7 @@ pub(super) struct Rpc {
     request: MessageDescriptor,
     /// The request with its field mask as `{"paths": [...]}`.
     request_with_paths: Option<MessageDescriptor>,
-    response: MessageDescriptor,
+    response: ResponseSchema,
 }
 
 /// How a client encodes messages.
@@ -134,7 +134,7 @@ impl Rpc {
                         .get_message_by_name(request.full_name())
                         .filter(|_| has_mask),
                     request,
-                    response: method.output(),
+                    response: ResponseSchema::of(&method.output())?,
                 };
                 rpcs.insert(format!("/{}/{}", service.full_name(), method.name()), rpc);
             }
@@ -176,14 +176,6 @@ impl Rpc {
             let field = if matches!(path.as_str(), "." | "?") { "request" } else { &path };
             FieldError::invalid(shortened(field), shortened(&error.to_string())).into()
         })
-    }
-
-    fn write(&self, message: &[u8]) -> Result<Vec<u8>, Box<dyn std::error::Error>> {
-        let mut json = serde_json::Serializer::new(Vec::with_capacity(3 * message.len()));
-        let options = SerializeOptions::new().skip_default_fields(false);
-        let message = DynamicMessage::decode(self.response.clone(), message)?;
-        message.serialize_with_options(&mut json, &options)?;
-        Ok(json.into_inner())
     }
 }
 
@@ -253,7 +245,9 @@ impl Transcoder {
                 split_envelope(framed).ok_or_else(|| internal("a partial response".to_owned()))?;
             framed = rest;
             let message = match self.codec {
-                Codec::Json => self.rpc.write(message).map_err(|it| internal(it.to_string()))?,
+                Codec::Json => {
+                    self.rpc.response.write(message).map_err(|it| internal(it.to_string()))?
+                }
                 Codec::Proto => message.to_vec(),
             };
             if self.takes_gzip && GZIP_BYTES_MIN <= message.len() {
