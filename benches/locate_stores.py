@@ -19,9 +19,13 @@ import redis
 from common import ROOT, cpu_s, free_port
 from demo import Demo
 from numpy.typing import NDArray
-from peer_servers import MongoReplicaSet, PostGisServers, connect_mongodb, geojson_point
-from peer_servers import once_started as once_started
-from peer_servers import postgis_programs as postgis_programs
+from peer_servers import (
+    MongoReplicaSet,
+    PostGisServers,
+    connect_mongodb,
+    geojson_point,
+    once_started,
+)
 
 Array: TypeAlias = NDArray[Any]
 # From a latitude, a longitude and a height to the store's own list of results.
@@ -216,9 +220,6 @@ class PostGis:
         if self.servers.standbys:
             return self.sphere_targets()
         return {"ids on the plane": SqlTarget((self.url,), PLANE_QUERY), **self.sphere_targets()}
-
-    def pids(self) -> list[int]:
-        return [pid for pids in self.servers.pids_by_node() for pid in pids]
 
     def cpu_s(self) -> list[float]:
         return self.servers.cpu_s()
