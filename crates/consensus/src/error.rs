@@ -1,5 +1,13 @@
 use anchorhold_model::{NodeId, ReplicaId, ShardDescriptor, ShardId};
 
+/// The text of the error that cancels a replica's wait when the replica or its node is stopped on
+/// purpose. openraft's storage calls can be cancelled in no other way. No failure has this text.
+pub const CANCELLED_BY_STOP: &str = "cancelled, because the replica was told to stop";
+
+pub(crate) fn cancelled_by_stop() -> std::io::Error {
+    std::io::Error::other(CANCELLED_BY_STOP)
+}
+
 /// Who leads a shard, as far as known here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderHint {

@@ -23,6 +23,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::{oneshot, watch};
 
+use crate::error::cancelled_by_stop;
 use crate::format::types::{Entry, EntryPayload, LogId, Payload, TypeConfig, Vote, log_id};
 use crate::format::wire;
 use crate::log::mirror::RaftMirror;
@@ -188,7 +189,7 @@ impl GroupLogStorage {
         let stops = async { stopping.wait_for(|stops| *stops).await.is_ok() };
         tokio::select! {
             () = tokio::time::sleep(SPACE_PAUSE) => Ok(()),
-            true = stops => Err(io::Error::other("the replica stops")),
+            true = stops => Err(cancelled_by_stop()),
         }
     }
 

@@ -39,6 +39,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
+use crate::error::cancelled_by_stop;
 use crate::format::damaged;
 use crate::format::header::Header;
 use crate::format::keys;
@@ -210,7 +211,7 @@ impl MachineShared {
     pub(crate) async fn stopped(&self) -> io::Error {
         // The sender lies beside: it does not go before.
         drop(self.stopping.subscribe().wait_for(|stops| *stops).await);
-        io::Error::other("the replica stops")
+        cancelled_by_stop()
     }
 
     /// Makes a header visible to readers and wakes who waits for it.
@@ -344,9 +345,11 @@ impl Machine {
         } else {
             tokio::select! {
                 biased;
-                waited = self.durable.wait_for(|end| index < *end) => {
-                    waited.map(|end| *end).map_err(|_| io::Error::other("the log was closed"))?
-                }
+                waited = self.durable.wait_for(|end| index < *end) => match waited {
+                    Ok(end) => *end,
+                    Err(_) if *self.shared.stopping.borrow() => return Err(cancelled_by_stop()),
+                    Err(_) => return Err(io::Error::other("the log was closed")),
+                },
                 stopped = self.shared.stopped() => return Err(stopped),
             }
         };

@@ -194,7 +194,7 @@ impl Scheduler {
         self.observer.excuse_late_reports(poll, |node| liveness.is_lost(node), now);
         let changes = self.observer.look(poll, now);
         for (node_id, from, state) in changes {
-            log_state_change(node_id, from, state, &self.settings);
+            log_state_change(&self.core, node_id, from, state);
             self.propose(CatalogCommand::SetNodeState { node_id, from, state }).await;
         }
         self.end_maintenance(now).await;
@@ -412,24 +412,28 @@ fn note_impossible(
     }
 }
 
-fn log_state_change(node_id: NodeId, from: NodeState, to: NodeState, settings: &PlacementSettings) {
+fn log_state_change(core: &Core, node_id: NodeId, from: NodeState, to: NodeState) {
+    let zone = core.catalog().nodes.get(&node_id).map(|node| node.zone.clone());
+    let node = format!("node {node_id} in zone {}", zone.unwrap_or_default());
     match to {
-        NodeState::Suspect => tracing::warn!(
+        // The failure detector warns of a node that does not respond at all.
+        NodeState::Suspect if !NodeLiveness(&core.host).is_lost(node_id) => tracing::warn!(
             %node_id,
-            "node {node_id} is suspect: no answer for {} ms (placement.suspect_ms)",
-            settings.suspect_ms
+            "{node} is suspect: it responds, but its reports are overdue (placement.suspect_ms)"
         ),
         NodeState::Down => tracing::warn!(
             %node_id,
-            "node {node_id} is down: its replicas are rebuilt on other nodes, if there are any"
+            "{node} is down: its replicas are rebuilt on other nodes, if there are any"
         ),
         NodeState::Joining
         | NodeState::Up
+        | NodeState::Suspect
         | NodeState::Returning
         | NodeState::Draining
         | NodeState::Decommissioning
         | NodeState::Removed => {
-            tracing::info!(%node_id, "node {node_id} changes state from {from:?} to {to:?}");
+            let states = format!("from {from:?} to {to:?}").to_lowercase();
+            tracing::info!(%node_id, "{node} changes state {states}");
         }
     }
 }

@@ -1,9 +1,12 @@
-//! What an administrator is told: of a lost quorum, of extreme settings, at a clean stop.
+//! What an administrator is told: of a dead node, of a lost quorum, of extreme settings, at a clean stop.
 
+use std::future::ready;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use anchorhold_cluster::http_get;
+use anchorhold_chaos::control::{CONTROL_VARIABLE, Control};
+use anchorhold_cluster::{LaunchConfig, NodeExtras, ProcessCluster, Topology, http_get};
 use anchorhold_tests::binary;
 use anchorhold_tests::cluster::{TestCluster, reserve_nodes};
 use anchorhold_tests::wait::until;
@@ -72,6 +75,76 @@ fn check_drain_beside_a_dead_node(shell: &Shell, node: &str) {
     assert!(named.is_some_and(|line| line.contains("3 shards (s0, ")) && ended.is_none());
     assert_eq!(risk, 3);
     shell.json(&["node", "resume", node]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: kills a node of its own cluster"]
+async fn each_node_warns_once_that_a_dead_peer_is_suspect_and_names_its_zone() {
+    let mut cluster = TestCluster::start("").await.unwrap();
+    cluster.wait_healthy().await;
+    let nodes = cluster.nodes().to_vec();
+    let read = |index: usize| std::fs::read_to_string(&nodes[index].log_file).unwrap();
+    let starts = [read(0).len(), read(1).len()];
+    let logs = || [0, 1].map(|index| read(index).split_off(starts[index]));
+    let dead = format!("in zone {}", nodes[2].zone);
+    let warning = format!("{dead} is suspect");
+    cluster.kill(2).unwrap();
+    until("both nodes and the scheduler log the dead node", || async {
+        let logs = logs();
+        let is_scheduled = logs.concat().contains(&format!("{dead} changes state from"));
+        let is_logged = is_scheduled && logs.iter().all(|log| log.contains(&warning));
+        if is_logged { Ok(()) } else { Err(()) }
+    })
+    .await;
+    for log in logs() {
+        let lines: Vec<&str> = log.lines().filter(|line| line.contains(&dead)).collect();
+        let warnings: Vec<_> = lines.iter().filter(|line| line.contains("WARN")).collect();
+        assert!(warnings.len() == 1 && warnings[0].contains(&warning), "{log}");
+        assert!(!lines.concat().to_lowercase().contains("down"), "{log}");
+    }
+}
+
+/// The other voters commit entries that the slow node has not synced, so its state machine waits.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: stops a node of its own cluster"]
+async fn a_node_that_stops_while_it_waits_for_its_disk_logs_no_failed_state_machine() {
+    let (_permit, directory) = (reserve_nodes(3).await, tempfile::tempdir().unwrap());
+    let binary = tokio::task::spawn_blocking(binary::anchorhold).await.unwrap().unwrap();
+    let config = LaunchConfig {
+        binary: binary.clone(),
+        topology: Topology::three_zones(1),
+        data_dir: directory.path().join("cluster"),
+        node_arguments: Vec::new(),
+        node_environment: Vec::new(),
+        ready_timeout: Duration::from_secs(60),
+        is_temporary: false,
+    };
+    let mut cluster = ProcessCluster::prepare(config).unwrap();
+    let control = Control::create(&directory.path().join("control.json"), false, vec![]).unwrap();
+    let environment = vec![(CONTROL_VARIABLE.to_owned(), control.path().display().to_string())];
+    cluster.set_extras("c1", NodeExtras { environment, ..NodeExtras::default() });
+    cluster.start_all(|_| {}).await.unwrap();
+    let state = cluster.state().unwrap();
+    let command = |line: &str| {
+        let mut command = tokio::process::Command::new(&binary);
+        command.args(line.split(' ')).env_clear().kill_on_drop(true);
+        command.env("ANCHORHOLD_ENDPOINTS", &state.endpoints()[0]);
+        command.env("ANCHORHOLD_ADMIN_KEY_FILE", &state.admin_key_file);
+        command
+    };
+    let created = command("account create writes --shards 3 -o json").output().await.unwrap();
+    let account: Value = serde_json::from_slice(&created.stdout).unwrap();
+    let mut writes = command("bench write --rate 20 --duration 600");
+    writes.env("ANCHORHOLD_API_KEY", account["api_key"].as_str().unwrap());
+    let _writes = writes.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    control.change(|wanted| wanted.disk_stall_ms = 1_500).await.unwrap();
+    let has_stalled = || cluster.log("c1").unwrap().contains("DiskStalled");
+    until("the disk stalls", || ready(has_stalled().then_some(()).ok_or(()))).await;
+    cluster.ask_to_stop("c1").unwrap();
+    until("the node ends", || ready(cluster.process("c1").unwrap().map_or(Ok(()), Err))).await;
+    let log = cluster.log("c1").unwrap();
+    assert!(log.contains("this node stops"), "{log}");
+    assert!(!log.contains("state machine worker failed") && !log.contains("told to stop"), "{log}");
 }
 
 fn start() -> Command {

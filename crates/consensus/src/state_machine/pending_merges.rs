@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::error::cancelled_by_stop;
 use crate::format::keys;
 use crate::format::wire;
 use crate::state_machine::pending_splits;
@@ -140,7 +141,7 @@ impl Merges {
         self.ask(Errand::GiveUp { by: Box::new(by.clone()), done })?;
         tokio::select! {
             biased;
-            ended = &mut given_up => ended.map_err(|_| io::Error::other("the node is stopping")),
+            ended = &mut given_up => ended.map_err(|_| cancelled_by_stop()),
             stopped = stopped => {
                 given_up.close();
                 // What was named just before is not brought back any more: its end is to be noted.
@@ -156,7 +157,7 @@ impl Merges {
     }
 
     fn ask(&self, errand: Errand) -> io::Result<()> {
-        self.errands.send(errand).map_err(|_| io::Error::other("the node is stopping"))
+        self.errands.send(errand).map_err(|_| cancelled_by_stop())
     }
 
     /// Notes that a shard's keys are the target's from an index of its log on. Gives the rows to

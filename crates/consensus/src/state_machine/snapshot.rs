@@ -27,6 +27,7 @@ use openraft::RaftSnapshotBuilder;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use crate::error::cancelled_by_stop;
 use crate::format::damaged;
 use crate::format::header::{Header, position};
 use crate::format::keys;
@@ -407,13 +408,15 @@ async fn load_in_turn(shared: &Arc<MachineShared>, file: &SnapshotFile) -> io::R
         shared.offload.spawn(work).await;
         match loaded.await.map_err(io::Error::other)? {
             Ok(header) => return Ok(header),
-            // Whoever opens the replica next finds the load unfinished, and begins it again.
-            Err(_) if *shared.stopping.borrow() => return Err(shared.stopped().await),
             // Raft would end over it. Loading may be done again, and there may be room then.
             Err(StateError::NoSpace) => tokio::select! {
                 () = tokio::time::sleep(ROOM_PAUSE) => {}
                 stopped = shared.stopped() => return Err(stopped),
             },
+            // Whoever opens the replica next finds the load unfinished, and begins it again. The
+            // error keeps its cause, so that a failure during a stop is logged.
+            Err(StateError::Io(error)) if *shared.stopping.borrow() => return Err(error),
+            Err(error) if *shared.stopping.borrow() => return Err(io::Error::other(error)),
             Err(error) => return Err(shared.fail(&error)),
         }
     }
@@ -482,7 +485,7 @@ pub(crate) fn load(
             return if state.is_full() { Err(StateError::NoSpace) } else { Ok(()) };
         };
         if *shared.stopping.borrow() {
-            return Err(StateError::Io(io::Error::other("the replica stops")));
+            return Err(StateError::Io(cancelled_by_stop()));
         }
         state.settle()?;
         turn.rest();

@@ -237,6 +237,20 @@ impl Peer {
     }
 }
 
+/// Logs a change of the verdict in the words of `node list`, where a silent node is `suspect`, and
+/// `down` only after minutes. An outage gets one warning, and a short pause none.
+fn log_verdict(node: NodeId, zone: Option<String>, before: Verdict, after: Verdict) {
+    let peer = zone.map_or(format!("node {node}"), |zone| format!("node {node} in zone {zone}"));
+    match (before, after) {
+        (_, Verdict::Alive) => tracing::info!(%node, "{peer} responds again"),
+        (_, Verdict::Silent) => {
+            tracing::warn!(%node, "{peer} is suspect: it has not responded for several seconds");
+        }
+        (Verdict::Alive, _) => tracing::info!(%node, "{peer} stopped responding"),
+        (Verdict::Suspected | Verdict::Down | Verdict::Silent, _) => {}
+    }
+}
+
 impl Peers {
     /// Whether a new connection to a peer gets a response. That is no sign of life, because no work uses
     /// the connection. Returns only after the old connections have had time to get one too.
@@ -258,7 +272,13 @@ impl Peers {
 
     /// Replaces the verdict on a peer. `judge` is told whether the peer has responded since the last
     /// one, and that is returned too. It also says whether the peer is blocked, and so counts as silent.
-    pub(crate) fn judge(&self, peer: &Peer, judge: impl FnOnce(bool) -> (Verdict, bool)) -> bool {
+    /// `zone_of` names a node's zone for the log.
+    pub(crate) fn judge(
+        &self,
+        peer: &Peer,
+        zone_of: impl FnOnce(NodeId) -> Option<String>,
+        judge: impl FnOnce(bool) -> (Verdict, bool),
+    ) -> bool {
         let liveness = peer.liveness();
         let mut verdict = liveness.verdict.lock();
         let is_heard = liveness.is_heard.swap(false, Ordering::Relaxed);
@@ -272,13 +292,14 @@ impl Peers {
                 node = %peer.place.node_id,
                 "a peer responds, but large messages do not get through; check the network's MTU"
             );
+        } else if before != after {
+            log_verdict(peer.place.node_id, zone_of(peer.place.node_id), before, after);
         }
         if after == Verdict::Alive && Verdict::Down <= before {
             liveness.has_returned.store(true, Ordering::Relaxed);
             liveness.has_connected.store(true, Ordering::Relaxed);
         }
         if before != after {
-            tracing::info!(node = %peer.place.node_id, ?before, ?after, "a peer's liveness changed");
             self.changed.notify_one();
         }
         is_heard

@@ -178,7 +178,8 @@ impl Target {
         }
         let peers = registry.peers();
         let streams = peer.take_streams();
-        let is_heard = peers.judge(peer, |is_heard| {
+        let zone_of = |node| Some(registry.catalog().borrow().nodes.get(&node)?.zone.clone());
+        let is_heard = peers.judge(peer, zone_of, |is_heard| {
             let seen =
                 Observation { now, elapsed, is_heard, is_watched, round_trip, timer_lag, streams };
             (self.detector.observe(seen, config), self.detector.is_blocked())
