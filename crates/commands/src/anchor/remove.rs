@@ -3,11 +3,17 @@
 //! By filter it counts the anchors, and then lists and deletes them page by page. Each delete
 //! names the etag that was listed, so an anchor that changes in between, and may have left the filter,
 //! stays. Nothing is remembered: another run finds what is left.
+//!
+//! By id it stops at the first id that names no anchor. So it reads many ids first, and deletes only
+//! those before that one in a batch.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use anchorhold_client::v1::batch_get_anchors_result::Result as Got;
 use anchorhold_client::{Client, ClientError, Reason, v1};
 use anchorhold_proto::convert::anchor_from_wire;
+use anchorhold_proto::limits::BATCH_ITEMS_MAX;
 use anchorhold_proto::query::{Dialect, Expression};
 use anchorhold_proto::text;
 use anyhow::Context as _;
@@ -28,6 +34,8 @@ use crate::context::progress::Progress;
 pub(super) const BATCH_DEADLINE: Duration = Duration::from_secs(60);
 /// Between two tries of a batch, unless the node names a pause.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Fewer ids are deleted one by one, because a batch needs a read first.
+const BATCH_IDS_MIN: usize = 4;
 
 #[derive(Args, Debug)]
 pub(super) struct RemoveArgs {
@@ -56,6 +64,15 @@ struct Removed {
     removed: Vec<String>,
 }
 
+impl Removed {
+    fn record(&mut self, id: String, error: Option<ClientError>) -> anyhow::Result<()> {
+        error.map_or(Ok(()), Err).with_context(|| format!("cannot remove {id}"))?;
+        tell(&format!("removed {id}"));
+        self.removed.push(id);
+        Ok(())
+    }
+}
+
 /// The result of `anchor rm` with a filter.
 #[derive(Default, Serialize)]
 pub(super) struct Filtered {
@@ -68,6 +85,24 @@ pub(super) struct Filtered {
     /// Only in a dry run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) first_anchors: Vec<AnchorRecord>,
+}
+
+impl Filtered {
+    fn record(&mut self, errors: Vec<Option<ClientError>>) -> Result<(), ClientError> {
+        let mut outcome = Ok(());
+        for error in errors {
+            match error {
+                None => self.anchors_removed += 1,
+                Some(error) if error.reason() == Some(Reason::EtagMismatch) => {
+                    self.anchors_changed += 1;
+                }
+                // Somebody else has deleted it, or it has expired.
+                Some(error) if error.reason() == Some(Reason::AnchorNotFound) => {}
+                Some(error) => outcome = Err(error),
+            }
+        }
+        outcome
+    }
 }
 
 /// Runs `anchor rm`.
@@ -129,7 +164,7 @@ async fn by_filter(
         let items: Vec<_> = page.into_iter().map(item).collect();
         let count = items.len() as u64;
         if count != 0 {
-            delete_batch(client, items, result).await?;
+            result.record(delete_batch(client, items).await?)?;
             progress.add(count);
         }
     }
@@ -148,36 +183,23 @@ fn check_matches(expression: &Expression, page: &[v1::Anchor]) -> anyhow::Result
     Ok(())
 }
 
-/// Sends a batch under one request id until every item is settled.
+/// Sends a batch under one request id until every item is settled, and returns each item's error.
 async fn delete_batch(
     client: &Client,
     items: Vec<v1::BatchDeleteAnchorsItem>,
-    result: &mut Filtered,
-) -> Result<(), ClientError> {
+) -> Result<Vec<Option<ClientError>>, ClientError> {
     let request =
         v1::BatchDeleteAnchorsRequest { items, request_id: text::uuid_text(rand::random()) };
     let deadline = Instant::now() + BATCH_DEADLINE;
-    let may_pass = |error: &ClientError| {
+    let may_pass = |error: &&ClientError| {
         error.reason().is_some_and(Reason::is_transient) && Instant::now() < deadline
     };
     loop {
-        let (mut removed, mut changed, mut failed) = (0, 0, None);
-        for item in client.batch_delete_anchors(request.clone()).await?.results {
-            match item.error.as_ref().map(ClientError::from) {
-                None => removed += 1,
-                Some(error) if error.reason() == Some(Reason::EtagMismatch) => changed += 1,
-                // Somebody else has deleted it, or it has expired.
-                Some(error) if error.reason() == Some(Reason::AnchorNotFound) => {}
-                Some(error) => failed = Some(error),
-            }
-        }
-        if let Some(error) = failed.as_ref().filter(|error| may_pass(error)) {
-            sleep(error.retry_after().unwrap_or(PAUSE)).await;
-            continue;
-        }
-        result.anchors_removed += removed;
-        result.anchors_changed += changed;
-        return failed.map_or(Ok(()), Err);
+        let results = client.batch_delete_anchors(request.clone()).await?.results;
+        let errors: Vec<_> =
+            results.iter().map(|item| item.error.as_ref().map(ClientError::from)).collect();
+        let Some(error) = errors.iter().flatten().find(may_pass) else { return Ok(errors) };
+        sleep(error.retry_after().unwrap_or(PAUSE)).await;
     }
 }
 
@@ -190,18 +212,54 @@ async fn by_ids(context: &Context, ids: Vec<String>, etag: Option<String>) -> an
     let client = context.client().await?;
     let mut view = Removed::default();
     let removing = async {
-        for id in ids {
-            let etag = etag.clone().unwrap_or_default();
-            let request = v1::DeleteAnchorRequest { id: id.clone(), etag, ..Default::default() };
-            client.delete_anchor(request).await.with_context(|| format!("cannot remove {id}"))?;
-            tell(&format!("removed {id}"));
-            view.removed.push(id);
+        for ids in ids.chunks(BATCH_ITEMS_MAX) {
+            let found = if ids.len() < BATCH_IDS_MIN { 0 } else { count_found(&client, ids).await };
+            let (together, singly) = ids.split_at(found);
+            if !together.is_empty() {
+                remove_together(&client, together, &mut view).await?;
+            }
+            for id in singly {
+                let (id, etag) = (id.clone(), etag.clone().unwrap_or_default());
+                let request =
+                    v1::DeleteAnchorRequest { id: id.clone(), etag, ..Default::default() };
+                view.record(id, client.delete_anchor(request).await.err())?;
+            }
         }
         anyhow::Ok(())
     };
     let outcome = removing.await;
-    // Also after a failure: those before it are gone.
+    // Also after a failure: those that it lists are gone.
     output::print_data(context.output, &view)?;
+    outcome
+}
+
+/// Counts the ids before the first that names no anchor, or the same as an earlier one.
+async fn count_found(client: &Client, ids: &[String]) -> usize {
+    let request = v1::BatchGetAnchorsRequest { ids: ids.to_vec(), read: None };
+    // One malformed id fails the whole call. The single deletes then say which it is.
+    let Ok(response) = client.batch_get_anchors(request).await else { return 0 };
+    let mut seen = BTreeSet::new();
+    let results = response.results.into_iter().take(ids.len());
+    results
+        .map(|it| matches!(it.result, Some(Got::Anchor(anchor)) if seen.insert(anchor.id.clone())))
+        .take_while(|is_found| *is_found)
+        .count()
+}
+
+/// Deletes anchors in one batch, records all that are gone, and returns the first error.
+async fn remove_together(
+    client: &Client,
+    ids: &[String],
+    view: &mut Removed,
+) -> anyhow::Result<()> {
+    let item = |id: &String| v1::BatchDeleteAnchorsItem { id: id.clone(), etag: String::new() };
+    let errors = delete_batch(client, ids.iter().map(item).collect()).await.with_context(|| {
+        format!("cannot remove {} from {} on", counted(ids.len() as u64, "anchor"), ids[0])
+    })?;
+    let mut outcome = Ok(());
+    for (id, error) in ids.iter().zip(errors) {
+        outcome = outcome.and(view.record(id.clone(), error));
+    }
     outcome
 }
 

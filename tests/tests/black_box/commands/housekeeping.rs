@@ -50,6 +50,33 @@ async fn a_file_with_aliases_is_imported_once_and_removed_by_filter() {
     assert_eq!(stored(&["import", &export, "--keep-ids"]), (1_100, 0));
     assert_eq!(shell.json(&["anchor", "get", "alias:A-7"])["height_m"], 3.0);
     assert_eq!(shell.json(&["anchor", "rm", "alias:A-7"]), json!({"removed": ["alias:A-7"]}));
+    many_ids_are_removed_up_to_the_first_bad_one(&shell);
+}
+
+/// The anchors A-8 to A-1099 exist, and A-7 does not.
+fn many_ids_are_removed_up_to_the_first_bad_one(shell: &Shell) {
+    let aliases =
+        |numbers: std::ops::Range<u32>| numbers.map(|it| format!("alias:A-{it}")).collect();
+    let twice = shell.json(&["anchor", "get", "alias:A-1050"]);
+    let cases: [(Vec<String>, &str); 3] = [
+        (aliases(8..1_050), "alias:A-7"),
+        (aliases(1_050..1_060), text(&twice["id"])),
+        (aliases(1_060..1_070), "malformed"),
+    ];
+    for (before, bad) in cases {
+        let mut line = vec!["anchor", "rm"];
+        line.extend(before.iter().map(String::as_str).chain([bad, "alias:A-1099"]));
+        let output = shell.run(&line);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && error.contains(&format!("cannot remove {bad}")),
+            "{error}"
+        );
+        let result: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(result, json!({ "removed": before }));
+    }
+    assert_eq!(shell.json(&["anchor", "get", "alias:A-1099"])["alias"], "A-1099");
+    assert_eq!(shell.json(&["anchor", "count"])["anchors"], 37);
 }
 
 #[tokio::test(flavor = "multi_thread")]
