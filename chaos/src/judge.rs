@@ -6,6 +6,7 @@
 //!
 //! Not here: the checks themselves (`checker`), how a report looks (`report`).
 
+mod app;
 mod budget;
 mod collect;
 mod deaths;

@@ -5,6 +5,7 @@
 //!
 //! Not here: deciding (`judge`).
 
+mod app;
 mod chart;
 mod errors;
 mod html;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::checker::Violation;
 use crate::judge::{Invariant, Statistic};
 
+pub use self::app::{AppEnd, AppRecord};
 pub use self::errors::{ErrorCount, ErrorKind};
 pub use self::html::html;
 pub use self::junit::junit;
@@ -73,6 +75,9 @@ pub struct Report {
     /// Optional phases that were not run, because the node binary has no hooks.
     #[serde(default)]
     pub phases_left_out: Vec<String>,
+    /// The user's app; `None` if there was none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<AppRecord>,
     /// The scenario and the topology as they were run.
     pub texts: Texts,
 }

@@ -10,6 +10,7 @@
 //!
 //! Not here: judging (`judge`), doing a fault (`fault`).
 
+mod app;
 mod commands;
 mod lateness;
 mod pending_faults;
@@ -29,6 +30,9 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::timeout;
 
+use self::app::App;
+pub use self::app::AppCommand;
+pub(crate) use self::app::DONE_VARIABLE;
 pub(crate) use self::lateness::Lateness;
 use self::phase::Phases;
 pub(crate) use self::phase::{Step, schedule};
@@ -69,6 +73,8 @@ pub struct RunConfig {
     pub time_max: Option<Duration>,
     /// Bugs that are put into nodes, to see that they are found.
     pub mutants: Vec<NodeMutant>,
+    /// The user's app, which runs beside the workloads.
+    pub app: Option<AppCommand>,
     /// What was asked for, to be written down. It also says whether the cluster speaks TLS.
     pub asked: AskedOfRun,
 }
@@ -204,7 +210,8 @@ async fn prepare_and_go(
     let phases = scenario.phases.iter().map(|phase| phase.lasts + waits(phase));
     let closing = phases.max().unwrap_or_default() + RECOVERY_MAX + READ_BACK_MAX;
     let longest = config.time_max.map_or(Duration::ZERO, |time_max| time_max + closing);
-    let longest = longest.max(scenario.timeout);
+    let app_waits = config.app.as_ref().map_or(Duration::ZERO, |app| 2 * app.timeout);
+    let longest = longest.max(scenario.timeout) + app_waits;
     let ran =
         timeout(longest, go(&config, previous_binary, &directory, clock, &events, progress)).await;
     let outcome =
@@ -216,7 +223,7 @@ async fn prepare_and_go(
 }
 
 /// What a driver lacks for a scenario, and why; `None` if it can run it.
-fn refusal(driver: DriverKind, scenario: &Scenario) -> Option<String> {
+pub fn refusal(driver: DriverKind, scenario: &Scenario) -> Option<String> {
     let lacks =
         |what: &str, why: &str| format!("the driver {} has no {what}: {why}", driver.name());
     let why = driver.cannot_delay().filter(|_| !scenario.topology.latency.is_none());
@@ -238,19 +245,8 @@ async fn go(
     let scenario = &config.scenario;
     let mut rng = StdRng::seed_from_u64(config.seed);
     let data = Data::of(config, directory);
-    let driver_config = DriverConfig {
-        kind: config.driver,
-        binary: config.binary.clone(),
-        topology: scenario.topology.clone(),
-        directory: directory.cluster(),
-        seed: rng.random(),
-        has_hooks: config.has_hooks,
-        holds_unsynced: loses_unsynced(scenario),
-        mutants: config.mutants.clone(),
-        node_arguments: [settings_of(scenario), config.node_arguments.clone()].concat(),
-    };
     let driver = ProcessDriver::launch(
-        driver_config,
+        driver_config(config, directory, rng.random()),
         config.asked.tls,
         previous_binary,
         scenario.tmpfs_bytes,
@@ -274,11 +270,20 @@ async fn go(
     let pairs = scenario.commands().any(|kind| matches!(kind, CommandKind::Pair { .. }));
     let watch = Watch::start(&run, pairs, scenario.spared_node(), progress);
     let mut phases = Phases::new(run.clone(), watch.board(), config.seed, rng);
-    let went = phases.all(scenario, config.time_max).await;
+    let app = App::start(config, &clients, clock, &run.directory).await?;
+    // The run is for the app's sake, so no phase begins if the app has failed to start.
+    let has_ended = app.as_ref().is_some_and(|app| !app.is_running());
+    let time_max = if has_ended { Some(Duration::ZERO) } else { config.time_max };
+    let went = phases.all(scenario, time_max).await;
     // Whatever happened: heal, and see whether the cluster is whole again.
     phases.heal_all().await?;
     went?;
     let recovered = phases.wait_recovered(RECOVERY_MAX).await;
+    if let Some(app) = app
+        && let Err(error) = app.finish().await
+    {
+        phases.harness_error(format!("{error:#}"))?;
+    }
     let (mut deaths, mut findings) = (watch.stop().await?, phases.findings());
     drop(phases);
     if let Err(missed) = recovered {
@@ -301,6 +306,21 @@ async fn go(
         deaths,
         acknowledged,
     })
+}
+
+fn driver_config(config: &RunConfig, directory: &RunDirectory, seed: u64) -> DriverConfig {
+    let scenario = &config.scenario;
+    DriverConfig {
+        kind: config.driver,
+        binary: config.binary.clone(),
+        topology: scenario.topology.clone(),
+        directory: directory.cluster(),
+        seed,
+        has_hooks: config.has_hooks,
+        holds_unsynced: loses_unsynced(scenario),
+        mutants: config.mutants.clone(),
+        node_arguments: [settings_of(scenario), config.node_arguments.clone()].concat(),
+    }
 }
 
 /// Stops the workloads and reads everything back. A node that exits meanwhile is restarted, because

@@ -66,6 +66,9 @@ pub struct AskedOfRun {
     /// Whether nodes and clients speak TLS.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tls: bool,
+    /// Whether the user's app ran. Its command is never stored.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub app: bool,
 }
 
 /// Version of `run.json` that this code reads and writes.
@@ -112,6 +115,11 @@ impl RunDirectory {
     /// Phases, faults and samples.
     pub fn events_file(&self) -> PathBuf {
         self.path.join("events.jsonl")
+    }
+
+    /// What became of the user's app.
+    pub fn app_file(&self) -> PathBuf {
+        self.path.join("app.json")
     }
 
     /// Recorded operations, one file a client.

@@ -16,6 +16,7 @@
 mod files;
 mod ports;
 mod process;
+mod supervisor;
 mod metrics;
 mod ready;
 mod state;
@@ -35,6 +36,7 @@ pub use ports::pick as pick_ports;
 pub use process::{Killed, ProcessIdentity, user_id};
 pub use ready::{HttpAnswer, HttpPort, Started, http_get, wait_until_ready, wait_until_started};
 pub use state::{ClusterState, NodeState, StateError, StateFile, Wanted};
+pub use supervisor::supervise;
 pub use tls::{TLS_FOLDER, url};
 pub use tmpfs::Tmpfs;
 pub use topology::{NodeSpec, Region, Topology, TopologyError, Zone};

@@ -71,6 +71,7 @@ invariants! {
     RollbackUntilFinalized "rollback_until_finalized" "The previous release reads an upgraded node's data until the cluster is finalized, and refuses it afterwards.";
     UpgradeKeepsServing "upgrade_keeps_serving" "During a rolling upgrade no call fails, except reads that are sent to one chosen node.";
     ResourcesLevelOff "resources_level_off" "Memory, disk usage and the numbers of shards, threads and open files stop growing on the node that gets no faults, and it keeps purging.";
+    AppPasses "app_passes" "The command of --app runs until the faults are over, and then exits with 0.";
 }
 
 impl Invariant {

@@ -152,6 +152,7 @@ mod tests {
             failpoints: vec![("log.durable".to_owned(), 3)],
             regions: None,
             phases_left_out: Vec::new(),
+            app: None,
             texts: Texts::default(),
         }
     }

@@ -10,7 +10,7 @@ use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
 use super::{
-    Invariant, budget, deaths, drill, full_disk, headroom, matrix, overload, promises, regions,
+    Invariant, app, budget, deaths, drill, full_disk, headroom, matrix, overload, promises, regions,
     resources, upgrade,
 };
 use crate::checker::{Findings, Violation, convergence};
@@ -68,7 +68,12 @@ pub fn check(directory: &RunDirectory) -> anyhow::Result<Report> {
     if !state.shards.is_empty() {
         findings.extend(convergence::check(&state).of_workload("after the heal"));
     }
-    Ok(assemble(&description, &story, &state, traffic, judged, findings, problems))
+    let app = app::judge(&description, directory, &story, &mut findings)?;
+    let mut report = assemble(&description, &story, &state, traffic, judged, findings, problems);
+    if let Some(app) = app {
+        app.add_to(&mut report);
+    }
+    Ok(report)
 }
 
 /// Writes `report.json`, `junit.xml` and `report.html`.
@@ -158,6 +163,7 @@ fn assemble(
         failpoints: failpoints(story),
         regions,
         phases_left_out: story.phases_left_out.clone(),
+        app: None,
         texts: Texts {
             scenario: description.scenario_text.clone(),
             topology: description.topology_text.clone(),
@@ -439,6 +445,7 @@ mod tests {
             failpoints: Vec::new(),
             regions: None,
             phases_left_out: Vec::new(),
+            app: None,
             texts: Texts::default(),
         }
     }

@@ -22,6 +22,7 @@ pub fn html(report: &Report) -> String {
     let sections = [
         verdict(report),
         tiles(report),
+        super::app::section(report),
         timeline(report),
         errors::section(report),
         regions(report),

@@ -83,7 +83,8 @@ fn written(report: &Report, cases: &[(String, Outcome)]) -> String {
             }
         };
     }
-    let text = escaped(&format!("{}\n{}", report.summary, report.notes.join("\n")));
+    let app = report.app.as_ref().map_or("", |app| app.output.as_str());
+    let text = escaped(&format!("{}\n{}\n{app}", report.summary, report.notes.join("\n")));
     let _ = writeln!(xml, "  <system-out>{}</system-out>", text.trim());
     xml.push_str("</testsuite>\n");
     xml

@@ -104,7 +104,7 @@ impl Phases {
         Ok(())
     }
 
-    fn harness_error(&mut self, text: String) -> anyhow::Result<()> {
+    pub(super) fn harness_error(&mut self, text: String) -> anyhow::Result<()> {
         self.findings.harness_errors.push(text.clone());
         self.run.events.append(EventKind::HarnessError { text }).map(drop)
     }

@@ -1,5 +1,6 @@
 //! `anchorhold chaos`: breaks a cluster of its own, under load, and says what was lost.
 
+mod app;
 mod busy;
 mod doctor;
 mod drill;
@@ -10,6 +11,7 @@ mod list;
 mod mutants;
 mod run;
 mod sum;
+mod validate;
 
 use std::process::ExitCode;
 
@@ -96,6 +98,9 @@ enum Command {
     Check(judge::CheckArgs),
     /// Regenerate the HTML report of a checked run
     Report(judge::ReportArgs),
+    /// The part of `run --app` that runs in a process of its own
+    #[command(hide = true)]
+    Supervise { command: String },
 }
 
 /// Flags of `chaos failover`.
@@ -137,6 +142,7 @@ pub(crate) async fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
         Command::Failover(args) => failover(args).await,
         Command::Idle(args) => idle::run(args).await,
         Command::Report(args) => judge::report(&args),
+        Command::Supervise { command } => app::supervise(&command),
     }?;
     Ok(ExitCode::SUCCESS)
 }

@@ -191,14 +191,15 @@ async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
     judge::write(&report, &directory).unwrap();
     assert_eq!(report.verdict, Verdict::Pass, "{:#?} {:#?}", report.reasons, report.violations);
     for invariant in Invariant::ALL {
-        // These need a power cut, a flood, an upgrade, a long run, several regions, a lost disk, or the CPU
-        // time to host.
+        // These need a power cut, a flood, an upgrade, a long run, several regions, a lost disk, an app, or
+        // the CPU time to host.
         let is_tested = !matches!(
             invariant,
             Invariant::PromisesKept
                 | Invariant::AcceptedLossRebuilt
                 | Invariant::DeletesFreeSpace
                 | Invariant::ResolvesRight
+                | Invariant::AppPasses
                 | Invariant::QuietAccountServed
                 | Invariant::RefusedWritesAbsent
                 | Invariant::NoElectionByLoad

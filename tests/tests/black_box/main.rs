@@ -42,6 +42,7 @@ mod methods;
 mod operating;
 mod oracle;
 mod overlap;
+mod own_app;
 mod pages;
 mod purge;
 mod reads;

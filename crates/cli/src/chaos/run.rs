@@ -22,8 +22,9 @@ use clap::Args;
 use clap::builder::RangedU64ValueParser;
 use serde::Serialize;
 
+use super::app::{self, AppArgs};
 use super::interrupt::Interrupt;
-use super::{doctor, sum};
+use super::{doctor, sum, validate};
 
 /// Flags of `chaos run`.
 #[derive(Args, Debug)]
@@ -35,6 +36,9 @@ pub(crate) struct RunArgs {
     /// Run every built-in scenario in turn, and print the totals
     #[arg(long, conflicts_with_all = ["scenario", "out"])]
     all: bool,
+    /// Only validate the scenario, and start nothing
+    #[arg(long, conflicts_with = "all")]
+    check: bool,
     #[command(flatten)]
     how: HowArgs,
     /// Random seed [default: the scenario's, else a random one]
@@ -75,6 +79,8 @@ pub(super) struct HowArgs {
     /// The binary of the previous release, on which the nodes start in an upgrade scenario
     #[arg(long, value_name = "FILE")]
     pub(super) previous_binary: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) app: AppArgs,
     /// Use TLS for nodes and clients, with a CA created for the run
     #[arg(long)]
     pub(super) tls: bool,
@@ -112,7 +118,12 @@ impl HowArgs {
             minutes: self.minutes,
             settings: self.settings.clone(),
             tls: self.tls,
+            app: self.app.is_given(),
         }
+    }
+
+    fn driver(&self) -> DriverKind {
+        if self.driver == NETNS { DriverKind::Namespaces } else { DriverKind::Process }
     }
 
     /// These, or where they say nothing, as a run before was asked for.
@@ -141,6 +152,10 @@ impl HowArgs {
 pub(crate) async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     let Some(named) = args.scenario else { return run_all(args.seed, args.how).await };
     let (scenario, text) = Scenario::load(&named)?;
+    if args.check {
+        validate::run(&scenario, args.how.driver(), &args.how.settings, args.how.output)?;
+        return Ok(ExitCode::SUCCESS);
+    }
     let seed = args.seed.or(scenario.seed).unwrap_or_else(rand::random);
     alone(scenario, text, seed, &named, args.how).await
 }
@@ -232,6 +247,10 @@ pub(crate) async fn replay(args: ReplayArgs) -> anyhow::Result<ExitCode> {
         described.driver != anchorhold_chaos::drill::DRIVER,
         "a drill cannot be replayed: it records neither its cluster nor its commands"
     );
+    ensure!(
+        !described.asked.app || args.how.app.is_given(),
+        "this run had an app, and a run does not record its command: give it again with --app"
+    );
     let file = args.run.join("run.json").display().to_string();
     let scenario =
         Scenario::parse_with_topology(&file, &described.scenario_text, &described.topology_text)?;
@@ -274,9 +293,10 @@ pub(super) async fn one(
     if how.system == ETCD {
         ensure!(time_max.is_none(), "--minutes is not for etcd: say how many --rounds");
         ensure!(!how.tls, "--tls is not for etcd");
+        ensure!(!how.app.is_given(), "--app is not for etcd");
         return on_etcd(scenario, scenario_text, seed, named, how, interrupt).await;
     }
-    let driver = if how.driver == NETNS { DriverKind::Namespaces } else { DriverKind::Process };
+    let driver = how.driver();
     if driver == DriverKind::Namespaces && std::env::var_os(INSIDE_VARIABLE).is_none() {
         return Err(within_a_network_of_its_own());
     }
@@ -296,6 +316,7 @@ pub(super) async fn one(
         keeps_data: how.keep_data,
         node_arguments: how.settings.iter().map(|setting| format!("--set={setting}")).collect(),
         time_max,
+        app: how.app.command()?,
         mutants: how.mutants,
         asked,
     };
@@ -365,7 +386,7 @@ fn replay_command(named: &str, seed: u64, how: &HowArgs, rounds: usize) -> Strin
     }
     how.settings.iter().for_each(|setting| command.push_str(&format!(" --set {setting}")));
     how.mutants.iter().for_each(|mutant| command.push_str(&format!(" --mutant {mutant}")));
-    command
+    command + &how.app.flags()
 }
 
 /// Where to keep a run.
@@ -437,6 +458,9 @@ pub(super) fn narrate_verdict(
     if !report.phases_left_out.is_empty() {
         let names = report.phases_left_out.join(", ");
         narrate(format, &format!("\nphases left out, because {NEEDS_BUILD}: {names}"))?;
+    }
+    if let Some(lines) = app::last_lines(report) {
+        narrate(format, &format!("\n{lines}"))?;
     }
     let mut facts: Vec<_> = super::judge::errors(report).map(|line| ("errors", line)).collect();
     facts.extend(report.notes.iter().map(|note| ("note", note.clone())));

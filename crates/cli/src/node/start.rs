@@ -344,6 +344,15 @@ pub(super) fn merge(file: Option<(&Path, &str)>, args: &SettingArgs) -> anyhow::
     Ok(settings)
 }
 
+/// Checks that each `KEY=VALUE` names a setting, and has its type.
+///
+/// # Errors
+/// The first that does not.
+pub(crate) fn check_assignments(assignments: &[String]) -> Result<(), Failure> {
+    let mut settings = Settings::default();
+    assignments.iter().try_for_each(|assignment| settings.assign(assignment))
+}
+
 /// The environment variable if it holds this value, else the flag.
 fn origin(flag: &str, variable: &str, value: &str) -> String {
     let variable = format!("ANCHORHOLD_{variable}");
