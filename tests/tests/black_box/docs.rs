@@ -13,6 +13,7 @@ mod openapi;
 mod sdk_code;
 mod links;
 mod quick_start;
+mod chaos_guide;
 
 use std::path::Path;
 
