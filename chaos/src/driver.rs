@@ -43,6 +43,7 @@ pub(crate) use self::releases::Release;
 use self::releases::Releases;
 pub(crate) use self::small_disks::SmallDisks;
 pub use self::survey::Survey;
+pub(crate) use self::survey::all_shards;
 use crate::control::{CONTROL_VARIABLE, Control, FAILPOINT};
 use crate::cut::Cut;
 use crate::mutants::NodeMutant;

@@ -289,6 +289,9 @@ pub struct Sample {
     /// Shards with a replica in each zone, the catalog aside. A drill does not record it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shards_per_zone: BTreeMap<String, u32>,
+    /// The ids of the nodes that have a replica, live or not. A drill does not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica_node_ids: Option<Vec<u64>>,
     /// Shards that nobody leads.
     pub shards_without_leader: u32,
     /// Replicas that should live and do not.

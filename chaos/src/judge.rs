@@ -25,6 +25,7 @@ mod summary;
 mod sums;
 mod timeline;
 mod traffic;
+mod untested;
 mod upgrade;
 mod verdict;
 mod workload;
@@ -38,3 +39,6 @@ pub(crate) use self::collect::{
 pub use self::names::{BUDGETS, Budget, Invariant, Statistic};
 pub use self::sums::Sums;
 pub use self::verdict::{check, write};
+
+#[cfg(test)]
+mod tests;

@@ -55,7 +55,7 @@ pub struct Report {
     pub violations: Vec<Violation>,
     /// Each budget that was asked for.
     pub budgets: Vec<BudgetResult>,
-    /// How recovery went, by kind of fault.
+    /// How recovery went, by kind and extent of fault.
     pub recovery: Vec<RecoveryRow>,
     /// Each fault.
     pub faults: Vec<FaultResult>,
@@ -232,13 +232,19 @@ pub struct BudgetResult {
     pub value: Option<f64>,
     /// How many values there were.
     pub count: usize,
+    /// Whether a recovery that it bounds never came, so that `value` is too low.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unreached: bool,
 }
 
-/// How recovery from one kind of fault went.
+/// How recovery from the faults of one kind and extent went.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RecoveryRow {
     /// The kind of fault.
     pub fault: String,
+    /// What they hit, such as `one zone` or `all nodes`.
+    #[serde(default)]
+    pub extent: String,
     /// How many.
     pub count: usize,
     /// By measure, in the order of [`crate::judge::BUDGETS`]; `None` if not measured.
@@ -375,7 +381,7 @@ impl BudgetResult {
 
     /// Whether it was kept; `None` if it was not measured.
     pub fn is_met(&self) -> Option<bool> {
-        self.value.map(|value| value <= self.bound)
+        self.value.map(|value| value <= self.bound && !self.is_unreached)
     }
 }
 

@@ -268,12 +268,17 @@ impl Scenario {
         SHIPPED.iter().map(|(name, _)| *name)
     }
 
+    /// The text of a shipped scenario.
+    pub(crate) fn shipped_text(name: &str) -> Option<&'static str> {
+        SHIPPED.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
+    }
+
     /// Reads a scenario: a shipped one by name, or a file. Returns its text too.
     ///
     /// # Errors
     /// [`ScenarioError`] if it is not a valid one, or if there is none.
     pub fn load(name_or_path: &str) -> anyhow::Result<(Self, String)> {
-        let (file, text) = match shipped_text(name_or_path) {
+        let (file, text) = match Self::shipped_text(name_or_path) {
             Some(text) => (format!("{name_or_path}.toml"), text.to_owned()),
             None => {
                 if !Path::new(name_or_path).exists() {
@@ -382,10 +387,6 @@ impl Scenario {
 fn places(topology: &Topology) -> BTreeMap<String, Place> {
     let place = |node: NodeSpec| (node.name, Place { region: node.region, zone: node.zone });
     topology.nodes().into_iter().map(place).collect()
-}
-
-fn shipped_text(name: &str) -> Option<&'static str> {
-    SHIPPED.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }
 
 /// A shipped topology's text, or a file's.

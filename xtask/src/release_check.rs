@@ -279,7 +279,8 @@ fn figure_lines(report: &Value) -> Vec<String> {
     let notes = report["notes"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let mut lines: Vec<String> = notes.map(str::to_owned).collect();
     for row in report["recovery"].as_array().into_iter().flatten() {
-        let fault = row["fault"].as_str().unwrap_or_default();
+        let names = ["fault", "extent"].into_iter().filter_map(|key| row[key].as_str());
+        let fault = Vec::from_iter(names).join(", ");
         for measure in row["measures"].as_array().into_iter().flatten() {
             let (median, max) = (measure[1]["p50"].as_f64(), measure[1]["max"].as_f64());
             if let (Some(name), Some(median), Some(max)) = (measure[0].as_str(), median, max) {

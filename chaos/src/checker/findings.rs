@@ -49,7 +49,7 @@ pub struct Findings {
 
 /// Violations of one invariant that are kept in detail, at most.
 const DETAILED_MAX: u64 = 20;
-/// Undecided cases that are kept in words, at most.
+/// Undecided cases of one invariant that are kept in words, at most.
 const OPEN_MAX: usize = 50;
 
 impl Findings {
@@ -77,7 +77,7 @@ impl Findings {
 
     /// Notes what could not be decided.
     pub fn leave_open(&mut self, invariant: Invariant, text: impl FnOnce() -> String) {
-        if self.open.len() < OPEN_MAX {
+        if self.open.iter().filter(|(of, _)| *of == invariant).count() < OPEN_MAX {
             self.open.push((invariant, text()));
         }
     }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anchorhold_client::admin_v1;
+use anchorhold_client::{AdminClient, admin_v1};
 use anyhow::Context as _;
 
 use super::ProcessDriver;
@@ -37,6 +37,20 @@ struct Answer {
 const ASKED_MAX: usize = 3;
 const PAGE_SIZE: u32 = 1_000;
 
+/// All shards, the catalog included.
+pub(crate) async fn all_shards(admin: &AdminClient) -> anyhow::Result<Vec<admin_v1::Shard>> {
+    let mut request = admin_v1::ListShardsRequest { page_size: PAGE_SIZE, ..Default::default() };
+    let mut shards = Vec::new();
+    loop {
+        let page = admin.list_shards(request.clone()).await?;
+        shards.extend(page.shards);
+        if page.next_page_token.is_empty() {
+            return Ok(shards);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
 impl ProcessDriver {
     /// Asks some nodes how the cluster stands; `turn` says with which to begin.
     pub async fn survey(&self, turn: usize) -> Survey {
@@ -61,14 +75,13 @@ impl ProcessDriver {
 
     async fn ask(&self, name: &str, deadline: Duration) -> Option<Answer> {
         let admin = self.admins.get(name)?.with_deadline(deadline);
-        let request = admin_v1::ListShardsRequest { page_size: PAGE_SIZE, ..Default::default() };
         let (status, shards, nodes) = tokio::join!(
             admin.get_cluster_status(admin_v1::GetClusterStatusRequest {}),
-            admin.list_shards(request),
+            all_shards(&admin),
             admin.list_nodes(admin_v1::ListNodesRequest {}),
         );
         let ids = self.names_of(&nodes.ok()?.nodes);
-        Some(Answer { status: status.ok()?, shards: shards.ok()?.shards, ids })
+        Some(Answer { status: status.ok()?, shards: shards.ok()?, ids })
     }
 
     fn names_of(&self, nodes: &[admin_v1::Node]) -> BTreeMap<u64, String> {
@@ -127,6 +140,8 @@ impl ProcessDriver {
             ..Sample::default()
         };
         let replicas = best.shards.iter().flat_map(|shard| &shard.replicas);
+        let node_ids: BTreeSet<u64> = replicas.clone().map(|replica| replica.node_id).collect();
+        sample.replica_node_ids = Some(node_ids.into_iter().collect());
         let missing = replicas.filter(|replica| !replica.live).count();
         sample.replicas_missing = u32::try_from(missing).unwrap_or(u32::MAX);
         for shard in best.shards.iter().filter(|shard| shard.shard_id != 0) {

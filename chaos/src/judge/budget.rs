@@ -18,26 +18,23 @@ const BEFORE_NS: u64 = 200_000_000;
 const USUAL_NS: u64 = 8_000_000_000;
 /// How long after the heal a fault is looked at, if nothing else comes.
 pub(super) const AFTER_NS: u64 = 10_000_000_000;
+/// Fewer nodes have no spare to rebuild on.
+const REBUILD_NODES_MIN: u32 = 3;
+/// The measures that every fault must have for their budget to count as measured.
+const OF_EVERY_FAULT: [&str; 3] = ["write_gap_ms", "client_gap_ms", "shard_gap_ms"];
 
 /// Measures every fault.
 pub(super) fn faults(story: &Story, traffic: &Traffic, state: &FinalState) -> Vec<FaultResult> {
-    let streams = Streams::new(&traffic.writes);
+    let streams = Streams::of(story, traffic);
     let ids: BTreeMap<&str, u64> =
         state.nodes.iter().map(|node| (node.name.as_str(), node.node_id)).collect();
     let zones = zones(story);
-    let last_ack_ns = traffic.writes.iter().map(|write| write.end_ns).max().unwrap_or_default();
     let measured = story.faults.values().map(|fault| {
-        let window = window(fault, story, last_ack_ns);
+        let window = window(fault, story, &streams);
         let last = fault.nodes.iter().filter_map(|name| ids.get(name.as_str()));
         // Writes before it carry the ids of then.
         let hit: BTreeSet<u64> = last.chain(&fault.node_ids).copied().collect();
-        let gaps = streams.gaps(window, fault.asked_ns, &hit);
-        let applied_ns = fault.applied_ns.unwrap_or(fault.asked_ns);
-        let are_led = |sample: &Sample| sample.shards_without_leader == 0;
-        let until_ns = window.until_ns;
-        // A shard that is led by nobody for a moment while leaders spread again is not this fault's.
-        let lost_ns_max = fault.healed_ns.unwrap_or(until_ns);
-        let leaders = story.time_until_again(applied_ns, lost_ns_max, until_ns, are_led);
+        let gaps = streams.whole_gaps(window, next_fault_ns(fault, story), fault.asked_ns, &hit);
         let replication = replicated(fault, story);
         let rebuilt = rebuilt(fault, story);
         let spreads = rebuilt.is_some() || story.drill.is_some();
@@ -55,7 +52,7 @@ pub(super) fn faults(story: &Story, traffic: &Traffic, state: &FinalState) -> Ve
             ("client_gap_ms", gaps.worst_client),
             ("shard_gap_ms", gaps.worst_shard),
             ("unaffected_shard_gap_ms", gaps.worst_unaffected_shard),
-            ("leaders_ms", leaders),
+            ("leaders_ms", led_again(fault, story)),
             ("leaders_moved_ms", leaders_moved(fault, story)),
             ("replication_ms", replication),
             ("rebuilt_ms", rebuilt),
@@ -100,31 +97,53 @@ pub(super) fn zones(story: &Story) -> usize {
     led.collect::<BTreeSet<_>>().len()
 }
 
-/// From shortly before a fault until a while after its heal, the next fault after that, or the end.
-fn window(fault: &FaultEvent, story: &Story, last_ack_ns: u64) -> Window {
-    let healed_ns = fault.healed_ns.unwrap_or(u64::MAX);
-    let until_ns = healed_ns
-        .saturating_add(AFTER_NS)
-        .min(next_fault_ns(fault, story).unwrap_or(u64::MAX))
-        .min(last_ack_ns.max(fault.asked_ns));
+/// From shortly before a fault until a while after its heal, the next fault after that, or the end. An
+/// outage in which the run ends belongs to the last fault, however late it begins.
+fn window(fault: &FaultEvent, story: &Story, streams: &Streams) -> Window {
+    let next_ns = next_fault_ns(fault, story);
+    let after_ns = if next_ns.is_none() && streams.ends_in_outage() { u64::MAX } else { AFTER_NS };
+    let until_ns = fault.healed_ns.unwrap_or(u64::MAX).saturating_add(after_ns);
+    let until_ns = until_ns.min(next_ns.unwrap_or(u64::MAX));
+    let until_ns = until_ns.min(streams.end_ns().max(fault.asked_ns));
     Window { from_ns: fault.asked_ns.saturating_sub(BEFORE_NS), until_ns }
 }
 
 /// When the first fault came after a fault's heal.
 fn next_fault_ns(fault: &FaultEvent, story: &Story) -> Option<u64> {
-    let healed_ns = fault.healed_ns?;
-    story.faults.values().map(|other| other.asked_ns).filter(|ns| healed_ns <= *ns).min()
+    story.next_fault_ns(fault.healed_ns?)
+}
+
+fn are_led(sample: &Sample) -> bool {
+    sample.shards_without_leader == 0
+}
+
+fn are_replicated(sample: &Sample) -> bool {
+    sample.replicas_missing == 0
+}
+
+fn lead_nothing(fault: &FaultEvent, sample: &Sample) -> bool {
+    !fault.nodes.iter().any(|name| sample.leaders_per_node.contains_key(name))
+}
+
+/// From a fault until every shard had a leader again; as long as was looked, if that never came.
+fn led_again(fault: &FaultEvent, story: &Story) -> Option<u64> {
+    // A shard that is led by nobody for a moment while leaders spread again is not this fault's.
+    let lost_ns_max = fault.healed_ns.unwrap_or(u64::MAX);
+    let applied_ns = fault.applied_ns.unwrap_or(fault.asked_ns);
+    story.time_until_again(applied_ns, lost_ns_max, u64::MAX, are_led)
 }
 
 /// From a `slow`, `lossy` or `starve` until its nodes led nothing for the rest of the fault; as long as was
-/// looked, if that never came. `None` for other faults.
+/// looked, if that never came. `None` for other faults, and if the nodes had nothing to give up.
 fn leaders_moved(fault: &FaultEvent, story: &Story) -> Option<u64> {
     let kinds = [FaultKind::Slow, FaultKind::Lossy, FaultKind::Starve];
     kinds.iter().find(|kind| kind.row().name == fault.fault)?;
-    let lead_nothing = |sample: &Sample| {
-        !fault.nodes.iter().any(|name| sample.leaders_per_node.contains_key(name))
-    };
-    story.time_until(fault.applied_ns?, fault.healed_ns?, lead_nothing)
+    let (applied_ns, healed_ns) = (fault.applied_ns?, fault.healed_ns?);
+    let answered = || story.samples.iter().filter(|(_, sample)| sample.answered);
+    let before = answered().rfind(|(at_ns, _)| *at_ns < applied_ns);
+    let during = answered().filter(|(at_ns, _)| (applied_ns..=healed_ns).contains(at_ns));
+    before.into_iter().chain(during).find(|(_, sample)| !lead_nothing(fault, sample))?;
+    story.time_until(applied_ns, healed_ns, |sample| lead_nothing(fault, sample))
 }
 
 /// From the heal of a fault until no replica was missing; as long as was looked, if that never came.
@@ -133,18 +152,32 @@ fn replicated(fault: &FaultEvent, story: &Story) -> Option<u64> {
     // One that goes missing later, as a replica does for a moment when it moves, is not this fault's.
     let lost_ns_max = healed_ns.saturating_add(AFTER_NS);
     let until_ns = next_fault_ns(fault, story).unwrap_or(u64::MAX);
-    let are_there = |sample: &Sample| sample.replicas_missing == 0;
-    story.time_until_again(healed_ns, lost_ns_max, until_ns, are_there)
+    story.time_until_again(healed_ns, lost_ns_max, until_ns, are_replicated)
 }
 
 /// How long replicas were missing that others then stood in for; `None` if none was missing, or if
 /// some were for as long as the fault was on.
 fn rebuilt(fault: &FaultEvent, story: &Story) -> Option<u64> {
-    let (applied_ns, healed_ns) = (fault.applied_ns?, fault.healed_ns?);
-    let during = |at: &u64| (applied_ns..healed_ns).contains(at);
-    let samples = story.samples.iter().filter(|(at, sample)| during(at) && sample.answered);
-    let from_loss = Vec::from_iter(samples.skip_while(|(_, it)| it.replicas_missing == 0));
-    Some(whole_since(&from_loss)? - applied_ns)
+    Some(whole_since(&samples_of_loss(fault, story))? - fault.applied_ns?)
+}
+
+/// The samples of a fault from the first that misses a replica. Those are left out that miss none only
+/// because the fault's nodes are back: a heal is recorded when it is complete, so they may be.
+fn samples_of_loss<'a>(fault: &FaultEvent, story: &'a Story) -> Vec<&'a (u64, Sample)> {
+    let during = fault.applied_ns.unwrap_or(u64::MAX)..fault.healed_ns.unwrap_or(u64::MAX);
+    let nodes = story.samples.iter().map(|(_, sample)| sample.nodes_up).max().unwrap_or_default();
+    let others = nodes.saturating_sub(u32::try_from(fault.nodes.len()).unwrap_or(u32::MAX));
+    let are_replaced = |sample: &Sample| match &sample.replica_node_ids {
+        Some(ids) => !ids.is_empty() && !ids.iter().any(|id| fault.node_ids.contains(id)),
+        // Drills and earlier releases only count the nodes. A wiped one is back at once, as a new node.
+        None => {
+            fault.fault == FaultKind::Wipe.row().name
+                || (REBUILD_NODES_MIN..=others).contains(&sample.nodes_up)
+        }
+    };
+    let samples = story.samples.iter().filter(|(at_ns, it)| during.contains(at_ns) && it.answered);
+    let from_loss = samples.skip_while(|(_, sample)| are_replicated(sample));
+    from_loss.filter(|(_, sample)| !are_replicated(sample) || are_replaced(sample)).collect()
 }
 
 /// The samples from a fault's heal until the next fault.
@@ -154,21 +187,40 @@ fn samples_after<'a>(fault: &FaultEvent, story: &'a Story) -> Vec<&'a (u64, Samp
     story.samples.iter().filter(|(at_ns, _)| after.contains(at_ns)).collect()
 }
 
-/// Sums the faults up by kind.
-pub(super) fn recovery(faults: &[FaultResult]) -> Vec<RecoveryRow> {
-    let mut kinds: BTreeMap<&str, Vec<&FaultResult>> = BTreeMap::new();
+/// Sums the faults up by kind and extent. `zones` has each node's zone.
+pub(super) fn recovery(
+    faults: &[FaultResult],
+    zones: &BTreeMap<String, String>,
+) -> Vec<RecoveryRow> {
+    let mut kinds: BTreeMap<(&str, &str), Vec<&FaultResult>> = BTreeMap::new();
     for fault in faults {
-        kinds.entry(&fault.fault).or_default().push(fault);
+        kinds.entry((&fault.fault, extent(&fault.nodes, zones))).or_default().push(fault);
     }
-    let row = |(kind, faults): (&str, Vec<&FaultResult>)| {
+    let row = |((kind, extent), faults): ((&str, &str), Vec<&FaultResult>)| {
         let measure = |budget: &Budget| {
             let values = faults.iter().filter_map(|fault| measure_of(fault, budget.name));
             (budget.name.to_owned(), Spread::of(values.collect()))
         };
         let measures = BUDGETS.iter().filter(|budget| is_per_fault(budget)).map(measure);
-        RecoveryRow { fault: kind.to_owned(), count: faults.len(), measures: measures.collect() }
+        let (fault, extent) = (kind.to_owned(), extent.to_owned());
+        RecoveryRow { fault, extent, count: faults.len(), measures: measures.collect() }
     };
     kinds.into_iter().map(row).collect()
+}
+
+/// How much of the cluster some nodes are, for people.
+fn extent(nodes: &[String], zones: &BTreeMap<String, String>) -> &'static str {
+    let hit: BTreeSet<_> = nodes.iter().map(|node| zones.get(node)).collect();
+    let are_whole = zones.iter().all(|(node, it)| nodes.contains(node) == hit.contains(&Some(it)));
+    match (nodes.len(), hit.len()) {
+        (0, _) => "no node",
+        (count, _) if count == zones.len() => "all nodes",
+        (_, 1) if are_whole => "one zone",
+        (1, _) => "one node",
+        (_, 1) => "several nodes of one zone",
+        (_, _) if are_whole => "several zones",
+        (_, _) => "nodes of several zones",
+    }
 }
 
 pub(super) fn measure_of(fault: &FaultResult, name: &str) -> Option<f64> {
@@ -200,63 +252,97 @@ pub(super) fn budgets(
             name if !is_per_fault(budget) => of_regions.get(name).copied(),
             name => Spread::of(faults.iter().filter_map(|fault| measure_of(fault, name)).collect()),
         };
+        let count = spread.map_or(0, |spread| spread.count);
+        let is_whole = !OF_EVERY_FAULT.contains(&budget.name) || count == faults.len();
+        let value = spread.map(|spread| spread.statistic(statistic));
         results.push(BudgetResult {
             name: budget.name.to_owned(),
             statistic,
             bound: *bound,
-            value: spread.map(|spread| spread.statistic(statistic)),
-            count: spread.map_or(0, |spread| spread.count),
+            value: value.filter(|value| is_whole || bound < value),
+            count,
+            is_unreached: false,
         });
     }
     results
 }
 
-/// Recoveries that have a budget and never came: what was measured of them says only for how long they
-/// were looked for, or nothing.
+/// A recovery that has a budget and never came: what was measured of it says only for how long it was
+/// looked for, or nothing.
+#[derive(Debug)]
+pub(super) struct Unreached {
+    pub(super) measure: &'static str,
+    /// For people.
+    pub(super) text: String,
+}
+
 pub(super) fn never_reached(
     asked: &BTreeMap<String, f64>,
     story: &Story,
     zones: usize,
-) -> Vec<String> {
-    let longest = |name: &str| {
-        let named = asked.iter().filter_map(|(asked, ms)| Some((Budget::named(asked)?.0, *ms)));
-        named.filter(|(budget, _)| budget.name == name).map(|(_, ms)| ms).reduce(f64::max)
-    };
+) -> Vec<Unreached> {
     let mut never = Vec::new();
-    for fault in story.faults.values() {
-        let (Some(applied_ns), Some(healed_ns)) = (fault.applied_ns, fault.healed_ns) else {
-            continue;
-        };
-        let last = |from_ns: u64, until_ns: u64| {
-            let during = |at: &u64| (from_ns..until_ns).contains(at);
-            let mut samples = story.samples.iter().rev();
-            samples.find(|(at, sample)| during(at) && sample.answered)
-        };
-        let missing = last(applied_ns, healed_ns).map_or(0, |(_, last)| last.replicas_missing);
-        let at = format!("fault {} ({} {})", fault.id, fault.fault, fault.target);
-        if longest("rebuilt_ms").is_some() && 0 < missing && rebuilt(fault, story).is_none() {
-            never.push(format!("{at}: {missing} replicas were never rebuilt while it was on"));
-        }
-        let next_ns = next_fault_ns(fault, story);
-        let Some((last_ns, last)) = last(healed_ns, next_ns.unwrap_or(u64::MAX)) else { continue };
-        // After the last one the run ends, perhaps before the time is up.
-        let looked_ms = (last_ns - healed_ns) as f64 / 1e6;
-        let is_over = |longest: f64| next_ns.is_some() || longest <= looked_ms;
-        let mut answered = samples_after(fault, story);
-        answered.retain(|(_, sample)| sample.answered);
-        // A drill's own verdict says whether its leaders have spread.
-        let is_due = |longest: f64| story.drill.is_none() || is_over(longest);
-        if longest("spread_ms").is_some_and(is_due) && even_since(&answered, zones).is_none() {
-            never.push(format!("{at}: leaderships were not spread again for {looked_ms:.0} ms"));
-        }
-        // If all had been there before, one is missing now for another reason.
-        let is_awaited = replicated(fault, story).is_some_and(|took| last_ns - healed_ns <= took);
-        let missing = last.replicas_missing;
-        if longest("replication_ms").is_some_and(is_over) && is_awaited && 0 < missing {
-            never.push(format!("{at}: {missing} replicas were missing for {looked_ms:.0} ms"));
-        }
+    for budget in BUDGETS {
+        let named = asked.iter().filter_map(|(asked, ms)| Some((Budget::named(asked)?.0, *ms)));
+        let bounds = named.filter(|(of, _)| *of == budget).map(|(_, ms)| ms);
+        let Some(bound_ms) = bounds.reduce(f64::max) else { continue };
+        never.extend(story.faults.values().filter_map(|fault| {
+            let what = unreached(budget.name, bound_ms, fault, story, zones)?;
+            let text = format!("fault {} ({} {}): {what}", fault.id, fault.fault, fault.target);
+            Some(Unreached { measure: budget.name, text })
+        }));
     }
     never
+}
+
+/// What a measure of one fault waited for in vain, if anything.
+fn unreached(
+    measure: &str,
+    bound_ms: f64,
+    fault: &FaultEvent,
+    story: &Story,
+    zones: usize,
+) -> Option<String> {
+    let applied_ns = fault.applied_ns?;
+    let ms = |ns: u64| ns as f64 / 1e6;
+    // The last sample may be older than the recovery that the run waited for in the end.
+    let is_over = |looked_ns: u64| story.is_unrecovered() || bound_ms <= ms(looked_ns);
+    let is_cut_short = |looked_ns: u64| next_fault_ns(fault, story).is_some() || is_over(looked_ns);
+    match measure {
+        "rebuilt_ms" => {
+            let missing = samples_of_loss(fault, story).last()?.1.replicas_missing;
+            let is_never = rebuilt(fault, story).is_none();
+            is_never.then(|| format!("{missing} replicas were never rebuilt while it was on"))
+        }
+        "leaders_ms" => {
+            let took = led_again(fault, story)?;
+            let is_never = is_over(took) && !story.shows(applied_ns + took, are_led);
+            is_never.then(|| format!("not every shard had a leader within {:.0} ms", ms(took)))
+        }
+        "leaders_moved_ms" => {
+            let took = leaders_moved(fault, story)?;
+            let is_never = !story.shows(applied_ns + took, |sample| lead_nothing(fault, sample));
+            is_never.then(|| {
+                format!("its nodes had not given up their leaders after {:.0} ms", ms(took))
+            })
+        }
+        "replication_ms" => {
+            let took = replicated(fault, story)?;
+            let is_there = story.shows(fault.healed_ns? + took, are_replicated);
+            let is_never = is_cut_short(took) && !is_there;
+            is_never.then(|| format!("not all replicas were back within {:.0} ms", ms(took)))
+        }
+        "spread_ms" => {
+            let mut samples = samples_after(fault, story);
+            let looked = samples.last()?.0 - fault.healed_ns?;
+            samples.retain(|(_, sample)| sample.answered);
+            // A drill's own verdict says whether its leaders have spread.
+            let is_due = story.drill.is_none() || is_cut_short(looked);
+            let is_never = is_due && even_since(&samples, zones).is_none();
+            is_never.then(|| format!("leaderships were not spread again for {:.0} ms", ms(looked)))
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -272,6 +358,7 @@ mod tests {
         let zones = ["a", "b", "c"].map(str::to_owned);
         let sample = Sample {
             replicas_missing: missing,
+            replica_node_ids: Some(vec![2, 3, 4]),
             leaders_per_zone: zones.into_iter().zip(led).filter(|(_, led)| 0 < *led).collect(),
             answered: true,
             ..Sample::default()

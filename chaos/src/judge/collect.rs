@@ -419,6 +419,11 @@ impl FinalNode {
     }
 }
 
+/// Whether a workload's account is listed in the end. That of the others changes while it is read.
+pub(super) fn is_read_back(config: &WorkloadConfig) -> bool {
+    !matches!(config, WorkloadConfig::Expiry(_) | WorkloadConfig::Watch(_))
+}
+
 /// Lists an account through the API and at every node. Client 0 of the record is the API, client
 /// `i + 1` the node `i`; one operation a page.
 async fn read_back(
@@ -427,8 +432,8 @@ async fn read_back(
     header: &Header,
 ) -> anyhow::Result<()> {
     let config: WorkloadConfig = serde_json::from_str(&header.config)?;
-    if matches!(config, WorkloadConfig::Expiry(_) | WorkloadConfig::Watch(_)) {
-        return Ok(()); // What is visible changes while it is read.
+    if !is_read_back(&config) {
+        return Ok(());
     }
     let admin = clients.admin(CALL_DEADLINE)?;
     // A key of its own, which ends with the reading: the run's directory holds no secrets.

@@ -9,7 +9,6 @@ use std::ops::Range;
 use super::budget::AFTER_NS;
 use super::gaps::{Streams, Window};
 use super::timeline::Story;
-use super::traffic::AckedWrite;
 use super::{Invariant, Statistic, summary};
 use crate::checker::Findings;
 use crate::events::{Canary, FaultEvent};
@@ -42,25 +41,26 @@ pub(super) struct DrillResult {
 /// Judges a drill, and puts its bound on pauses into `budgets`. `zones` has each node's zone.
 pub(super) fn judge(
     story: &Story,
-    writes: &[AckedWrite],
+    streams: &Streams,
     zones: &BTreeMap<String, String>,
     budgets: &mut Vec<BudgetResult>,
 ) -> DrillResult {
-    let (streams, failovers) = (Streams::new(writes), failover_outages(story));
-    let pause_ms = longest_pause_ms(story, &streams, &[]);
-    let mut result = DrillResult { pause_ms: Some(pause_ms), ..DrillResult::default() };
+    let failovers = failover_outages(story);
+    let pause_ms = longest_pause_ms(story, streams, &[]);
+    let mut result = DrillResult { pause_ms, ..DrillResult::default() };
     let given = budgets.iter().position(|it| it.name == GAP && it.statistic == Statistic::Max);
     let (bound, value) = match given {
         Some(index) => (budgets.remove(index).bound, pause_ms),
-        None => (GAP_MS_MAX, longest_pause_ms(story, &streams, &failovers)),
+        None => (GAP_MS_MAX, longest_pause_ms(story, streams, &failovers)),
     };
-    let (name, count) = (GAP.to_owned(), story.faults.len().max(1));
+    let (name, count) = (GAP.to_owned(), value.map_or(0, |_| story.faults.len().max(1)));
     budgets.push(BudgetResult {
         name,
         statistic: Statistic::Max,
         bound,
-        value: Some(value),
+        value,
         count,
+        is_unreached: false,
     });
 
     let asked = story.drill.clone().unwrap_or_default();
@@ -110,17 +110,21 @@ fn failover_outages(story: &Story) -> Vec<Range<u64>> {
 }
 
 /// The longest time under load, outside `allowed`, in which one shard or all acknowledged no write.
-fn longest_pause_ms(story: &Story, streams: &Streams, allowed: &[Range<u64>]) -> f64 {
+/// `None` if there was no such time, or too few writes to tell.
+pub(super) fn longest_pause_ms(
+    story: &Story,
+    streams: &Streams,
+    allowed: &[Range<u64>],
+) -> Option<f64> {
     let begin_ns = story.samples.first().map_or(u64::MAX, |(at_ns, _)| *at_ns);
     let starts = [begin_ns].into_iter().chain(allowed.iter().map(|outage| outage.end));
     let ends = allowed.iter().map(|outage| outage.start).chain([u64::MAX]);
     let pauses = starts.zip(ends).filter_map(|(from_ns, until_ns)| {
         let window = Window { from_ns, until_ns: until_ns.min(story.load_end_ns) };
         let gaps = streams.gaps(window, from_ns, &BTreeSet::new());
-        // A write that is rejected waits for no shard.
-        gaps.worst_shard.max(gaps.all)
+        gaps.worst_shard.max(gaps.all).filter(|_| from_ns < window.until_ns)
     });
-    pauses.max().unwrap_or(0) as f64 / 1e6
+    pauses.max().map(|ns| ns as f64 / 1e6)
 }
 
 /// For how long polls reported a lost quorum during a fault. Each counts until the next response.
@@ -184,6 +188,7 @@ fn unseen_faults(story: &Story) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::traffic::{AckedWrite, Traffic};
     use super::*;
     use crate::events::{DrillEvent, FailoverEvent, FaultStage, RegionEvent, Sample};
 
@@ -222,17 +227,23 @@ mod tests {
             let (start_ns, end_ns) = (at_s * SECOND_NS, at_s * SECOND_NS);
             AckedWrite { start_ns, end_ns, client: (0, 0), shard: 1, node: 1, resolved: false }
         };
-        let writes: Vec<_> =
-            (0..100_u64).filter(|at_s| !paused_s.contains(at_s)).map(write).collect();
+        let mut traffic = Traffic::default();
+        traffic.writes.extend((0..100_u64).filter(|at_s| !paused_s.contains(at_s)).map(write));
         let zones = [("n1", "a"), ("n2", "b"), ("n3", "b")];
         let zones = BTreeMap::from(zones.map(|(node, zone)| (node.to_owned(), zone.to_owned())));
-        let (name, statistic) = (GAP.to_owned(), Statistic::Max);
-        let given =
-            bound.map(|bound| BudgetResult { name, statistic, bound, value: None, count: 0 });
+        let (name, statistic, is_unreached) = (GAP.to_owned(), Statistic::Max, false);
+        let given = bound.map(|bound| BudgetResult {
+            name,
+            statistic,
+            bound,
+            value: None,
+            count: 0,
+            is_unreached,
+        });
         let mut budgets = Vec::from_iter(given);
-        let result = judge(story, &writes, &zones, &mut budgets);
+        let result = judge(story, &Streams::of(story, &traffic), &zones, &mut budgets);
         assert_eq!(budgets.len(), 1);
-        (result, budgets[0].is_met().unwrap())
+        (result, budgets[0].is_met() == Some(true))
     }
 
     #[test]
@@ -247,6 +258,14 @@ mod tests {
         assert_eq!((result.pause_ms, is_met), (Some(33_000.0), true));
         assert!(!check(&story, 11..43, Some(20_000.0)).1);
         assert!(!check(&story, 80..100, None).1, "a failover allows only its own pause");
+    }
+
+    #[test]
+    fn a_drill_without_writes_or_without_time_under_load_has_measured_no_pause() {
+        for (story, paused_s) in [(story(&["n1"], 0..0), 0..100), (Story::default(), 0..0)] {
+            let (result, is_met) = check(&story, paused_s, None);
+            assert_eq!((result.pause_ms, is_met), (None, false));
+        }
     }
 
     #[test]

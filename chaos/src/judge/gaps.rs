@@ -2,21 +2,33 @@
 //!
 //! A gap is the largest time between two acknowledgements in a window that begins shortly before the
 //! fault: acknowledgements that were under way when it came would otherwise hide the outage behind
-//! them. The bounds of the window count as acknowledgements, so that somebody who never got another
-//! one does not look fine.
+//! them. A gap that overlaps the window counts from its beginning to its end, and one that has no end
+//! until the load ended, so that somebody who never got another acknowledgement does not look fine.
 //!
 //! For one shard only time counts in which somebody waited for it: clients that are stuck at another
-//! shard ask nothing, and their silence is no outage of this one.
+//! shard ask nothing, and their silence is no outage of this one. A write that failed names no shard,
+//! so the time in which such writes waited counts as the gap of some shard.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
-use super::traffic::AckedWrite;
+use super::timeline::Story;
+use super::traffic::{AckedWrite, Traffic};
 
 /// Where to look.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Window {
     pub(super) from_ns: u64,
     pub(super) until_ns: u64,
+}
+
+impl Window {
+    /// The part of a span that lies in `bounds`, if the span overlaps this window.
+    fn length_of(self, span: &Range<u64>, bounds: Self) -> Option<u64> {
+        let overlaps = span.start < self.until_ns && self.from_ns <= span.end;
+        let (from_ns, until_ns) = (span.start.max(bounds.from_ns), span.end.min(bounds.until_ns));
+        overlaps.then_some(until_ns.saturating_sub(from_ns))
+    }
 }
 
 /// What was found in a window, in nanoseconds; `None` if nothing can be said.
@@ -33,6 +45,10 @@ pub(super) struct Gaps {
 const USUAL_NS_MAX: u64 = 200_000_000;
 /// Acknowledgements that a client must have in the whole run to be looked at.
 const ACKS_MIN: usize = 20;
+/// A write that begins so soon after one has failed continues its wait.
+const RETRY_NS_MAX: u64 = 20_000_000;
+/// A run ends in an outage if its last write was acknowledged longer before its end than this.
+pub(super) const OUTAGE_NS_MIN: u64 = 2_000_000_000;
 
 /// The acknowledged writes of a run, sorted for windows.
 #[derive(Debug)]
@@ -46,10 +62,26 @@ pub(super) struct Streams {
     clients: Vec<Vec<u64>>,
     /// Writes of each shard, sorted by end.
     shards: BTreeMap<u64, Vec<AckedWrite>>,
+    /// The writes that failed, and those of the clients that cannot show a gap.
+    waits: Vec<Range<u64>>,
+    /// The times in which a write waited that then failed, in order.
+    failing: Vec<Range<u64>>,
+    /// When the clients were last seen running.
+    load_end_ns: u64,
 }
 
 impl Streams {
-    pub(super) fn new(writes: &[AckedWrite]) -> Self {
+    pub(super) fn of(story: &Story, traffic: &Traffic) -> Self {
+        let mut streams = Self::new(&traffic.writes);
+        if story.load_end_ns != 0 {
+            streams.load_end_ns = story.load_end_ns;
+        }
+        streams.waits.extend_from_slice(&traffic.failed_writes);
+        streams.failing = failing(traffic);
+        streams
+    }
+
+    fn new(writes: &[AckedWrite]) -> Self {
         let mut all = Vec::with_capacity(writes.len());
         let mut clients: BTreeMap<(u16, u32), Vec<u64>> = BTreeMap::new();
         let mut shards: BTreeMap<u64, Vec<AckedWrite>> = BTreeMap::new();
@@ -71,26 +103,69 @@ impl Streams {
         all.sort_unstable();
         let ended = all.clone();
         all.dedup();
-        let mut clients: Vec<Vec<u64>> = clients.into_values().collect();
-        for ends in &mut clients {
+        for ends in clients.values_mut() {
             ends.sort_unstable();
             ends.dedup();
         }
-        clients.retain(|ends| is_steady(ends));
+        clients.retain(|_, ends| is_steady(ends));
+        let unsteady = writes.iter().filter(|write| {
+            !write.resolved && write.client.1 != u32::MAX && !clients.contains_key(&write.client)
+        });
+        let waits = unsteady.map(|write| write.start_ns..write.end_ns).collect();
+        let clients = clients.into_values().collect();
         for writes in shards.values_mut() {
             writes.sort_by_key(|write| write.end_ns);
         }
-        Self { all, begun, ended, clients, shards }
+        let load_end_ns = writes.iter().map(|write| write.end_ns).max().unwrap_or_default();
+        Self { all, begun, ended, clients, shards, waits, failing: Vec::new(), load_end_ns }
+    }
+
+    /// The last moment at which clients are known to have run.
+    pub(super) fn end_ns(&self) -> u64 {
+        self.load_end_ns.max(self.all.last().copied().unwrap_or_default())
+    }
+
+    /// Whether all writes had stopped when the load ended, or some were failing.
+    pub(super) fn ends_in_outage(&self) -> bool {
+        let recently_ns = self.load_end_ns.saturating_sub(OUTAGE_NS_MIN);
+        self.all.last().is_none_or(|last_ns| *last_ns < recently_ns)
+            || self.failing.last().is_some_and(|span| self.load_end_ns <= span.end)
     }
 
     /// What happened in a window around a fault that hit these nodes at `asked_ns`. Which shards were
-    /// not affected cannot be said without knowing whom it hit.
+    /// not affected cannot be said without knowing whom it hit. Gaps are cut at the window's bounds.
     pub(super) fn gaps(&self, window: Window, asked_ns: u64, hit: &BTreeSet<u64>) -> Gaps {
-        let largest = |ends: &Vec<u64>| largest_gap(ends, window);
-        let mut worst_shard = None;
+        self.gaps_within(window, window, asked_ns, hit)
+    }
+
+    /// As [`Self::gaps`], but each gap has its whole length, up to `next_fault_ns`.
+    pub(super) fn whole_gaps(
+        &self,
+        window: Window,
+        next_fault_ns: Option<u64>,
+        asked_ns: u64,
+        hit: &BTreeSet<u64>,
+    ) -> Gaps {
+        let bounds = Window { from_ns: 0, until_ns: next_fault_ns.unwrap_or(u64::MAX) };
+        self.gaps_within(window, bounds, asked_ns, hit)
+    }
+
+    fn gaps_within(
+        &self,
+        window: Window,
+        bounds: Window,
+        asked_ns: u64,
+        hit: &BTreeSet<u64>,
+    ) -> Gaps {
+        let largest = |ends: &Vec<u64>| largest_gap(ends, self.load_end_ns, window, bounds);
+        let longest = |spans: &[Range<u64>]| {
+            spans.iter().filter_map(|span| window.length_of(span, bounds)).max()
+        };
+        // Failures alone would measure too little where no write names its shard.
+        let mut worst_shard = longest(&self.failing).filter(|_| !self.shards.is_empty());
         let mut worst_unaffected = None;
         for writes in self.shards.values() {
-            let gap = unserved(writes, window);
+            let gap = unserved(writes, window, bounds);
             worst_shard = worst_shard.max(gap);
             let leader = leader_at(writes, asked_ns).filter(|_| !hit.is_empty());
             if leader.is_some_and(|leader| !hit.contains(&leader)) {
@@ -99,7 +174,7 @@ impl Streams {
         }
         Gaps {
             all: (ACKS_MIN <= self.all.len()).then(|| largest(&self.all)),
-            worst_client: self.clients.iter().map(largest).max(),
+            worst_client: self.clients.iter().map(largest).max().max(longest(&self.waits)),
             worst_shard,
             worst_unaffected_shard: worst_unaffected,
         }
@@ -113,6 +188,29 @@ impl Streams {
     }
 }
 
+/// The times in which writes waited and failed, each until those that waited at its end were answered.
+fn failing(traffic: &Traffic) -> Vec<Range<u64>> {
+    let mut failed = traffic.failed_writes.clone();
+    failed.sort_unstable_by_key(|write| write.start);
+    let mut spans: Vec<Range<u64>> = Vec::new();
+    for write in failed {
+        match spans.last_mut() {
+            Some(last) if write.start <= last.end + RETRY_NS_MAX => {
+                last.end = last.end.max(write.end)
+            }
+            Some(_) | None => spans.push(write),
+        }
+    }
+    let mut ends: Vec<u64> = spans.iter().map(|span| span.end).collect();
+    for write in traffic.writes.iter().filter(|write| !write.resolved) {
+        let index = spans.partition_point(|span| span.end + RETRY_NS_MAX < write.start_ns);
+        if spans.get(index).is_some_and(|span| span.start <= write.start_ns) {
+            ends[index] = ends[index].max(write.end_ns);
+        }
+    }
+    spans.iter().zip(ends).map(|(span, end)| span.start..end).collect()
+}
+
 fn is_steady(ends: &[u64]) -> bool {
     let mut gaps: Vec<u64> = ends.windows(2).map(|pair| pair[1] - pair[0]).collect();
     gaps.sort_unstable();
@@ -120,22 +218,22 @@ fn is_steady(ends: &[u64]) -> bool {
     ACKS_MIN <= ends.len() && usual <= USUAL_NS_MAX
 }
 
-fn largest_gap(ends: &[u64], window: Window) -> u64 {
-    let first = ends.partition_point(|end| *end < window.from_ns);
-    let mut last = window.from_ns;
-    let mut largest = 0;
-    for end in ends[first..].iter().take_while(|end| **end <= window.until_ns) {
-        largest = largest.max(end - last);
-        last = *end;
+fn largest_gap(ends: &[u64], load_end_ns: u64, window: Window, bounds: Window) -> u64 {
+    let (before, later) = ends.split_at(ends.partition_point(|end| *end < window.from_ns));
+    let mut last = before.last().copied().unwrap_or(window.from_ns);
+    let mut largest = None;
+    for end in later.iter().copied().chain([load_end_ns]) {
+        let Some(gap) = window.length_of(&(last..end), bounds) else { break };
+        (largest, last) = (largest.max(Some(gap)), end);
     }
-    largest.max(window.until_ns.saturating_sub(last))
+    largest.unwrap_or_default()
 }
 
 /// The longest time in a window in which a write waited for a shard and none was acknowledged;
 /// `None` if nothing was written to it there.
-fn unserved(writes: &[AckedWrite], window: Window) -> Option<u64> {
-    let first = writes.partition_point(|write| write.end_ns < window.from_ns);
-    let writes = &writes[first..];
+fn unserved(writes: &[AckedWrite], window: Window, bounds: Window) -> Option<u64> {
+    let (before, writes) =
+        writes.split_at(writes.partition_point(|write| write.end_ns < window.from_ns));
     // From when on somebody waits, for each acknowledgement: whoever is acknowledged then or later.
     let mut waits = vec![u64::MAX; writes.len()];
     let mut earliest = u64::MAX;
@@ -143,16 +241,12 @@ fn unserved(writes: &[AckedWrite], window: Window) -> Option<u64> {
         earliest = earliest.min(write.start_ns);
         waits[index] = earliest;
     }
-    let mut last = window.from_ns;
+    let mut last = before.last().map_or(0, |write| write.end_ns);
     let mut largest = None;
     for (write, waits_from) in writes.iter().zip(waits) {
-        let from = last.max(waits_from);
-        if window.until_ns <= from {
-            break;
-        }
-        let until = write.end_ns.min(window.until_ns);
-        largest = largest.max(Some(until.saturating_sub(from)));
-        last = write.end_ns;
+        let waited = last.max(waits_from)..write.end_ns;
+        let Some(gap) = window.length_of(&waited, bounds) else { break };
+        (largest, last) = (largest.max(Some(gap)), write.end_ns);
     }
     largest
 }

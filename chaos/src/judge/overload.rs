@@ -105,8 +105,10 @@ fn note(flood: &FloodEvent, traffic: &Traffic) -> String {
 /// The figures by name, for budgets.
 pub(super) fn figures(story: &Story, traffic: &Traffic) -> BTreeMap<String, Spread> {
     let floods = || story.floods.iter();
-    let quiet = floods().filter_map(|flood| traffic.times_in(flood.begin_ns, flood.end_ns));
-    let worst = quiet.reduce(|one, other| Spread {
+    // A flood in which no write got through would be the worst one.
+    let quiet: Option<Vec<Spread>> =
+        floods().map(|flood| traffic.times_in(flood.begin_ns, flood.end_ns)).collect();
+    let worst = quiet.into_iter().flatten().reduce(|one, other| Spread {
         count: one.count + other.count,
         p50: one.p50.max(other.p50),
         p99: one.p99.max(other.p99),

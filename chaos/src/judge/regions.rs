@@ -223,9 +223,10 @@ pub(super) fn report(
     if regions.len() < 2 && story.failovers().next().is_none() {
         return None;
     }
-    let streams = Streams::new(&traffic.writes);
+    let streams = Streams::of(story, traffic);
     let pause_ms = |from_ns, until_ns| {
-        let gaps = streams.gaps(Window { from_ns, until_ns }, from_ns, &BTreeSet::new());
+        let (window, next_ns) = (Window { from_ns, until_ns }, story.next_fault_ns(until_ns));
+        let gaps = streams.whole_gaps(window, next_ns, from_ns, &BTreeSet::new());
         gaps.worst_shard.map(milliseconds)
     };
     let switchovers = story.switchovers().map(|one| {
@@ -249,16 +250,20 @@ pub(super) fn report(
     let deaths = story.faults.values().filter(|fault| {
         spanned_ns < fault.asked_ns && is_death(fault) && fault.target.starts_with("region=")
     });
-    let gaps = deaths.filter_map(|fault| pause_ms(fault.asked_ns - BEFORE_NS, fault.healed_ns?));
+    let gaps = deaths.map(|fault| {
+        pause_ms(fault.asked_ns.saturating_sub(BEFORE_NS), fault.healed_ns.unwrap_or(u64::MAX))
+    });
     let calm = switchovers.iter().filter(|one| one.is_undisturbed);
     let uninterrupted = failovers.iter().filter(|one| one.killed.is_none());
-    let figures = [
-        ("sync_lag_ms", steady_lags_ms(story)),
-        ("failover_ms", uninterrupted.filter_map(|one| one.writable_ms).collect()),
-        ("switchover_pause_ms", calm.filter_map(|one| one.pause_ms).collect()),
+    // A figure that lacks one of its values is not measured.
+    let figures: [(&str, Option<Vec<f64>>); 4] = [
+        ("sync_lag_ms", Some(steady_lags_ms(story))),
+        ("failover_ms", uninterrupted.map(|one| one.writable_ms).collect()),
+        ("switchover_pause_ms", calm.map(|one| one.pause_ms).collect()),
         ("region_gap_ms", gaps.collect()),
     ];
-    let measured = |(name, values): (&str, Vec<f64>)| Some((name.to_owned(), Spread::of(values)?));
+    let measured =
+        |(name, values): (&str, Option<_>)| Some((name.to_owned(), Spread::of(values?)?));
     Some(RegionReport {
         regions,
         zones: zones.into_iter().collect(),

@@ -50,6 +50,12 @@ pub(super) fn judge(samples: &[(u64, Resources)], findings: &mut Findings) {
     }
 }
 
+/// Whether a node was sampled in a run that went on for long enough, even if its samples stopped early.
+pub(super) fn is_testable(samples: &[(u64, Resources)], load_end_ns: u64) -> bool {
+    const SAMPLING_NS: u64 = 60_000_000_000;
+    samples.first().is_some_and(|(ns, _)| ns + DURATION_MIN_NS + SAMPLING_NS <= load_end_ns)
+}
+
 /// The node must complete a purge in the last third, or the run has not shown that purges go on.
 fn judge_purges(node: &str, samples: &[(u64, Resources)], findings: &mut Findings) {
     let count = |part: &[(u64, Resources)]| {

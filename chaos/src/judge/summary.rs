@@ -6,22 +6,32 @@ use anchorhold_proto::text::counted;
 
 use super::Invariant;
 use super::budget::measure_of;
+use super::gaps::OUTAGE_NS_MIN;
 use super::timeline::Story;
+use super::traffic::Traffic;
 use crate::report::{InvariantState, Report, duration};
 
 /// More nodes or kinds of fault than this are counted, not named.
 const NAMES_MAX: usize = 6;
 
-/// `pause_ms` is the longest pause of the whole run. Without it, that of the faults is taken.
+/// `pause_ms` is the longest pause of the whole run, if that is known. That of a fault may be longer.
 pub(super) fn sentence(report: &Report, story: &Story, pause_ms: Option<f64>) -> String {
     let gaps = report.faults.iter().flat_map(|fault| {
         ["shard_gap_ms", "write_gap_ms"].map(|measure| measure_of(fault, measure))
     });
-    let pause = pause_ms.or_else(|| gaps.flatten().reduce(f64::max));
+    let pause = gaps.flatten().chain(pause_ms).reduce(f64::max);
     let pause = pause.map(|ms| format!(" the longest pause of writes was {},", duration(ms)));
     let rounds = rounds(story).map(|text| format!("{text}, ")).unwrap_or_default();
     let (verdict, pause) = (report.verdict.text(), pause.unwrap_or_default());
     format!("{verdict}: {rounds}{},{pause} and {}.", faults(report), losses(report, story))
+}
+
+/// For how long a run that did not recover had acknowledged no write when its load ended. Unlike a gap,
+/// this is known for any workload and any number of writes.
+pub(super) fn last_outage_ms(story: &Story, traffic: &Traffic) -> Option<f64> {
+    let begin_ns = story.samples.first()?.0;
+    let outage_ns = story.load_end_ns.saturating_sub(traffic.last_write_ns.max(begin_ns));
+    (story.is_unrecovered() && OUTAGE_NS_MIN < outage_ns).then_some(outage_ns as f64 / 1e6)
 }
 
 /// How many rounds of a drill ran; `None` if it was to have none.

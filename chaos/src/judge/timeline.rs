@@ -169,6 +169,21 @@ impl Story {
         }
     }
 
+    /// Whether the run did not show in the end that the cluster had recovered.
+    pub(super) fn is_unrecovered(&self) -> bool {
+        !self.missed.is_empty() || !self.harness_errors.is_empty()
+    }
+
+    /// When the first fault came from a moment on.
+    pub(super) fn next_fault_ns(&self, from_ns: u64) -> Option<u64> {
+        self.faults.values().map(|fault| fault.asked_ns).filter(|ns| from_ns <= *ns).min()
+    }
+
+    /// Whether the sample of a moment was answered, and shows what is wanted.
+    pub(super) fn shows(&self, at_ns: u64, is_there: impl Fn(&Sample) -> bool) -> bool {
+        self.samples.iter().any(|(t_ns, it)| *t_ns == at_ns && it.answered && is_there(it))
+    }
+
     /// From a moment on, how long it took until samples showed what is wanted, in nanoseconds; if they
     /// never did, how long it was looked at, which is too little. Samples that nobody answered show
     /// nothing. `None` if there is no sample.

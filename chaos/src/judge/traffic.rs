@@ -11,6 +11,10 @@ use crate::report::{ErrorKind, PhaseSpan, Second, Spread, Totals};
 pub(super) struct Traffic {
     /// Acknowledged writes, those included whose outcome was found out later.
     pub(super) writes: Vec<AckedWrite>,
+    /// When the writes ran that ended with an error. Those of apps are left out, as in `writes`.
+    pub(super) failed_writes: Vec<Range<u64>>,
+    /// When a write was last acknowledged at once, that of an app included.
+    pub(super) last_write_ns: u64,
     /// When the writes and linearizable reads ran that ended with an error. Other reads go to one node only.
     pub(super) errors: Vec<Range<u64>>,
     seconds: BTreeMap<u64, Bucket>,
@@ -59,6 +63,8 @@ impl Traffic {
             let client = (workload, client);
             let (shard, node) = (served.shard, served.node);
             self.writes.push(AckedWrite { start_ns, end_ns, client, shard, node, resolved });
+        } else if operation.action.is_write() && !operation.outcome.is_answer() && !resolved {
+            self.failed_writes.push(start_ns..end_ns);
         }
         // A list is many calls: its time is no call's.
         self.count(
@@ -90,6 +96,9 @@ impl Traffic {
                 self.errors.push(start_ns..end_ns);
             }
             return;
+        }
+        if is_write && operation.outcome.is_acknowledged() {
+            self.last_write_ns = self.last_write_ns.max(end_ns);
         }
         let took_ms = milliseconds(end_ns.saturating_sub(start_ns));
         if is_timed {

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use anyhow::Context as _;
 
 use super::collect::{FinalState, histories, read_back_file, read_final_state};
-use super::summary::sentence;
+use super::gaps::Streams;
+use super::summary::{self, sentence};
 use super::timeline::Story;
 use super::traffic::Traffic;
 use super::workload::{Judged, judge};
 use super::{
-    Invariant, app, budget, deaths, drill, full_disk, headroom, matrix, overload, promises, regions,
-    resources, upgrade,
+    Invariant, app, budget, deaths, drill, full_disk, headroom, matrix, overload, promises,
+    regions, resources, untested, upgrade,
 };
 use crate::checker::{Findings, Violation, convergence};
 use crate::events::read_events;
@@ -137,6 +138,7 @@ fn assemble(
         regions::judge_snapshots(story, &mut findings);
     }
     notes.extend(drill::limit(description, story, &mut findings));
+    untested::judge(&asked, &description.scenario_text, story, &workloads, &mut findings);
     let invariants = Invariant::ALL.iter().map(|one| invariant(*one, &asked, &findings)).collect();
     let duration_ns = traffic.end_ns.max(story.end_ns);
     let phases: Vec<_> = story.phases.iter().map(|phase| traffic.time_in(phase.clone())).collect();
@@ -154,7 +156,7 @@ fn assemble(
         workloads,
         invariants,
         budgets: budget::budgets(&description.budgets, &faults, writes_ms, reads_ms, &figures),
-        recovery: budget::recovery(&faults),
+        recovery: budget::recovery(&faults, &description.zones),
         matrix: matrix::matrix(story, &faults, &findings.violations),
         violations: findings.violations,
         faults,
@@ -181,16 +183,23 @@ fn conclude(
     traffic: &Traffic,
     problems: Vec<String>,
 ) {
+    let streams = Streams::of(story, traffic);
     let drill = if description.driver == crate::drill::DRIVER {
-        drill::judge(story, &traffic.writes, &description.zones, &mut report.budgets)
+        drill::judge(story, &streams, &description.zones, &mut report.budgets)
     } else {
-        drill::DrillResult::default()
+        let pause_ms = drill::longest_pause_ms(story, &streams, &[]);
+        drill::DrillResult { pause_ms, ..drill::DrillResult::default() }
     };
     report.notes.extend(drill.notes);
     let never = budget::never_reached(&description.budgets, story, budget::zones(story));
+    for budget in &mut report.budgets {
+        budget.is_unreached = never.iter().any(|one| one.measure == budget.name);
+    }
+    let never = never.into_iter().map(|one| one.text).collect();
     let missed = [story.missed.clone(), never, drill.missed].concat();
-    decide(report, problems, drill.open, missed, promises::is_testable(story));
-    report.summary = sentence(report, story, drill.pause_ms);
+    decide(report, problems, drill.open, missed);
+    let pauses = drill.pause_ms.into_iter().chain(summary::last_outage_ms(story, traffic));
+    report.summary = sentence(report, story, pauses.reduce(f64::max));
 }
 
 fn left_out(story: &Story) -> Option<String> {
@@ -267,18 +276,6 @@ fn invariant(
     InvariantResult { invariant, asked: asked.contains(&invariant), state, checked, broken, open }
 }
 
-/// Whether something in this run should have tested an invariant. A scenario may ask for everything:
-/// what its workloads do not touch is shown as not tested.
-fn is_testable(invariant: Invariant, workloads: &[WorkloadSummary], has_power_cut: bool) -> bool {
-    let is_tested = |workload: &WorkloadSummary| {
-        let kind = workload.name.rsplit_once('-').map_or(workload.name.as_str(), |(kind, _)| kind);
-        Invariant::tested_by(kind).contains(&invariant)
-    };
-    invariant.is_of_cluster()
-        || (invariant == Invariant::PromisesKept && has_power_cut)
-        || workloads.iter().any(is_tested)
-}
-
 /// How slow the machine was at least whenever a budget was missed: where it was not slow, it is no
 /// excuse.
 fn slowness(report: &Report, missed: &BudgetResult) -> f64 {
@@ -316,13 +313,12 @@ fn left_open(workload: &WorkloadSummary) -> Option<String> {
 }
 
 /// Decides the verdict: broken promises first, if they are proved, then what keeps the run from proving
-/// anything. `has_power_cut`: one after which a log should have been compared.
+/// anything.
 fn decide(
     report: &mut Report,
     problems: Vec<String>,
     mut open: Vec<String>,
     mut missed: Vec<String>,
-    has_power_cut: bool,
 ) {
     let mut broken = Vec::new();
     for one in &report.invariants {
@@ -339,11 +335,6 @@ fn decide(
             InvariantState::Undecided => {
                 open.push(format!("{name} could not be decided: {}", one.open[0]))
             }
-            InvariantState::Untested
-                if one.asked && is_testable(name, &report.workloads, has_power_cut) =>
-            {
-                open.push(format!("{name} was asked for and nothing tested it"));
-            }
             InvariantState::Untested | InvariantState::Kept => {}
         }
     }
@@ -351,7 +342,10 @@ fn decide(
     for budget in &report.budgets {
         let name = format!("{}_{}", budget.name, budget.statistic.suffix());
         match budget.value {
-            None => open.push(format!("{name} has a budget and was not measured")),
+            None => {
+                let of = if budget.count == 0 { "" } else { " for every fault" };
+                open.push(format!("{name} has a budget and was not measured{of}"));
+            }
             Some(value) if budget.bound < value => {
                 let [value, bound] = [value, budget.bound].map(|value| budget.amount(value));
                 let text = format!("{name} is {value}, above its budget of {bound}");
@@ -424,6 +418,7 @@ mod tests {
                 bound: bound_ms,
                 value: Some(500.0),
                 count: 1,
+                is_unreached: false,
             }],
             recovery: Vec::new(),
             faults: vec![FaultResult {
@@ -464,7 +459,7 @@ mod tests {
     #[track_caller]
     fn check(mut report: Report, problems: &[&str], missed: &[&str], exit_code: u8) {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        decide(&mut report, owned(problems), Vec::new(), owned(missed), false);
+        decide(&mut report, owned(problems), Vec::new(), owned(missed));
         assert_eq!(report.verdict.exit_code(), exit_code, "{:?}", report.reasons);
         assert_eq!(report.reasons.is_empty(), exit_code == 0);
     }
@@ -478,7 +473,6 @@ mod tests {
         check(report(400.0, None), &["a fault did not take"], &[], 4);
         let with = |state| Report { invariants: vec![invariant(state)], ..report(400.0, None) };
         check(with(InvariantState::Undecided), &[], &[], 3);
-        check(with(InvariantState::Untested), &[], &[], 3);
         check(with(InvariantState::Broken), &["a fault did not take"], &[], 1);
     }
 
@@ -584,19 +578,5 @@ mod tests {
         check(report(400.0, Some(16)), &[], &[], 2);
         check(report(600.0, Some(4)), &[], &[], 0);
         check(report(600.0, Some(4)), &[], &["not healthy within 60 s"], 2);
-    }
-
-    #[test]
-    fn a_power_cut_after_which_nothing_was_compared_is_no_pass() {
-        let verdict = |has_power_cut| {
-            let mut report = report(600.0, None);
-            let untested = invariant(InvariantState::Untested);
-            report
-                .invariants
-                .push(InvariantResult { invariant: Invariant::PromisesKept, ..untested });
-            decide(&mut report, Vec::new(), Vec::new(), Vec::new(), has_power_cut);
-            report.verdict
-        };
-        assert_eq!([false, true].map(verdict), [Verdict::Pass, Verdict::Inconclusive]);
     }
 }

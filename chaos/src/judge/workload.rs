@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::collect::FinalNode;
+use super::collect::{FinalNode, is_read_back};
 use super::traffic::{Share, Traffic};
 use crate::checker::app::App;
 use crate::checker::expiry::Expiry;
@@ -133,7 +133,7 @@ impl Checkers {
 /// Reads a record and what was read back, and judges both.
 ///
 /// # Errors
-/// If a file is damaged. One that was never read back is no error: the caller knows.
+/// If a file is damaged. A record that was never read back is no error, and leaves open what is lost.
 pub(super) fn judge(
     number: u16,
     history: &Path,
@@ -173,7 +173,13 @@ pub(super) fn judge(
         read_watched(history, |watched| watches.add_watched(watched))?;
     }
     let end = reader.end().unwrap_or(End::Torn);
-    let sources = if back.exists() { read_back(back, nodes, last_ns)? } else { Vec::new() };
+    let sources = if back.exists() {
+        read_back(back, nodes, last_ns)?
+    } else if is_read_back(&config) {
+        vec![Source::unread(last_ns, &format!("the run has no final read of {}", header.name))]
+    } else {
+        Vec::new()
+    };
     let api = sources.iter().find(|source| source.node.is_none());
     let (mut findings, losses) = failovers.finish(api.and_then(|api| api.rows.as_deref().ok()));
     add_back(&mut checkers, &keys, sources, &mut findings);
@@ -199,6 +205,13 @@ struct Source {
     start_ns: u64,
     end_ns: u64,
     rows: Result<Vec<Row>, String>,
+}
+
+impl Source {
+    /// The API, of which nothing is known.
+    fn unread(at_ns: u64, why: &str) -> Self {
+        Self { node: None, start_ns: at_ns, end_ns: at_ns, rows: Err(why.to_owned()) }
+    }
 }
 
 /// Reads what was read back; it counts as asked right after the last operation. Of a part of it nothing
@@ -234,8 +247,10 @@ fn read_back(path: &Path, nodes: &[FinalNode], last_ns: u64) -> anyhow::Result<V
         }
     }
     if reader.end() != Some(End::Whole) {
-        let rows = Err("the harness ended before it had read everything".to_owned());
-        return Ok(vec![Source { node: None, start_ns: last_ns, end_ns: last_ns, rows }]);
+        return Ok(vec![Source::unread(
+            last_ns,
+            "the harness ended before it had read everything",
+        )]);
     }
     Ok(sources.into_values().collect())
 }

@@ -95,16 +95,20 @@ fn tiles(report: &Report) -> String {
         .filter_map(|wanted| report.invariants.iter().find(|one| one.invariant == *wanted))
         .map(|one| one.broken)
         .sum();
+    let is_known = report
+        .invariants
+        .iter()
+        .any(|one| one.invariant == Invariant::NothingLost && one.state == InvariantState::Kept);
     let worst = |name: &str| {
         let values = report.faults.iter().flat_map(|fault| &fault.measures);
         let of = values.filter(|(measure, _)| measure == name).map(|(_, value)| *value);
-        of.max_by(f64::total_cmp).map_or("–".to_owned(), duration)
+        of.max_by(f64::total_cmp).map_or("not measured".to_owned(), duration)
     };
     let has_failover = report.regions.as_ref().is_some_and(|it| !it.failovers.is_empty());
     let tiles = [
         (grouped(totals.acknowledged), "operations acknowledged"),
         (
-            grouped(lost),
+            if is_known || 0 < lost { grouped(lost) } else { "not known".to_owned() },
             if has_failover {
                 "writes lost before the last sync time"
             } else {
@@ -209,6 +213,7 @@ fn recovery(report: &Report) -> String {
         .map(|budget| {
             let (class, text) = match budget.is_met() {
                 Some(true) => ("good", "met"),
+                Some(false) if budget.is_unreached => ("bad", "never reached"),
                 Some(false) => ("bad", "missed"),
                 None => ("warn", "not measured"),
             };
@@ -229,7 +234,7 @@ fn recovery(report: &Report) -> String {
         )
     };
     format!(
-        "<h2>Recovery</h2>{budgets}<div class=\"card scroll\"><table><tr><th>fault or workload</th><th>measure</th><th class=\"n\">count</th><th class=\"n\">median</th><th class=\"n\">p99</th><th class=\"n\">max</th></tr>{rows}</table><p class=\"soft\">A gap is the longest time between two acknowledged writes, from 200 ms before a fault until 10 s after its heal, the next fault or the end. For a shard only time counts in which a client waited for it. Leaders and replicas are sampled about once a second.</p></div>"
+        "<h2>Recovery</h2>{budgets}<div class=\"card scroll\"><table><tr><th>fault or workload</th><th>measure</th><th class=\"n\">count</th><th class=\"n\">median</th><th class=\"n\">p99</th><th class=\"n\">max</th></tr>{rows}</table><p class=\"soft\">A gap is the longest time between two acknowledged writes, from 200 ms before a fault until 10 s after its heal, the next fault or the end. One that overlaps that time counts whole, up to the next fault. For a shard only time counts in which a client waited for it. Leaders and replicas are sampled about once a second.</p></div>"
     )
 }
 
@@ -244,8 +249,11 @@ fn statistic_text(statistic: Statistic) -> &'static str {
 fn recovery_rows(report: &Report, row: &RecoveryRow) -> String {
     let measured = row.measures.iter().filter(|(_, spread)| spread.is_some());
     let rows = measured.enumerate().map(|(index, (name, spread))| {
-        let kind =
-            if index == 0 { format!("<b>{}</b>", escaped(&row.fault)) } else { String::new() };
+        let kind = if index == 0 {
+            format!("<b>{}</b> {}", escaped(&row.fault), escaped(&row.extent))
+        } else {
+            String::new()
+        };
         let count = spread.map_or(0, |spread| spread.count);
         format!(
             "<tr><td>{kind}</td><td>{}</td><td class=\"n\">{count}</td>{}</tr>",

@@ -29,6 +29,7 @@ pub fn junit(report: &Report) -> String {
         let name = format!("{}_{}", budget.name, budget.statistic.suffix());
         let outcome = match (budget.is_met(), budget.value) {
             (Some(true), _) => Outcome::Passed,
+            (Some(false), _) if budget.is_unreached => Outcome::Failed("never reached".to_owned()),
             (Some(false), Some(value)) => Outcome::Failed(format!(
                 "{}, budget {}",
                 budget.amount(value),

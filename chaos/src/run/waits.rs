@@ -9,6 +9,7 @@ use anchorhold_cluster::Topology;
 use tokio::time::{Instant, sleep};
 
 use super::Run;
+use crate::driver::{Survey, all_shards};
 use crate::events::{EventKind, RegionEvent};
 use crate::scenario::{Condition, RegionWait, Wait};
 
@@ -65,21 +66,26 @@ async fn missing_in_cluster(run: &Run, wait: Wait, since_ns: u64, turn: usize) -
     let survey = run.driver.survey_within(turn, CALL_DEADLINE).await;
     let is_led = survey.sample.answered && survey.sample.shards_without_leader == 0;
     let is_done = if wait == Wait::Healthy { survey.is_healthy } else { is_led };
-    (!is_done).then(|| survey.problems.join("; "))
+    (!is_done).then(|| problem(&survey))
+}
+
+/// Why a cluster is not healthy, or lacks a leader.
+fn problem(survey: &Survey) -> String {
+    if !survey.sample.answered {
+        return format!("no node answered within {CALL_DEADLINE:?}");
+    }
+    if survey.problems.is_empty() {
+        let count = survey.sample.shards_without_leader;
+        return format!("the cluster names no problem; shards without a leader: {count}");
+    }
+    survey.problems.join("; ")
 }
 
 /// All shards but the catalog.
 pub(super) async fn data_shards(admin: &AdminClient) -> anyhow::Result<Vec<Shard>> {
-    let mut request = admin_v1::ListShardsRequest { page_size: 1_000, ..Default::default() };
-    let mut shards = Vec::new();
-    loop {
-        let page = admin.list_shards(request.clone()).await?;
-        shards.extend(page.shards.into_iter().filter(|shard| shard.shard_id != 0));
-        if page.next_page_token.is_empty() {
-            return Ok(shards);
-        }
-        request.page_token = page.next_page_token;
-    }
+    let mut shards = all_shards(admin).await?;
+    shards.retain(|shard| shard.shard_id != 0);
+    Ok(shards)
 }
 
 /// A wall-clock time in milliseconds since 1970.
@@ -140,6 +146,7 @@ impl Regions {
                 Some(found) => Some(format!("{region} is served by {}", found.served_by)),
                 None => Some(format!("{region} is not listed")),
             },
+            RegionWait::Rebuilt if self.shards.is_empty() => Some("no shard is listed".to_owned()),
             RegionWait::Rebuilt => {
                 let is_whole = |shard: &&Shard| {
                     let mut replicas = shard.replicas.iter();
@@ -205,4 +212,25 @@ fn unserved(region: &RegionStatus) -> Option<String> {
     let RegionStatus { name, shards, shards_served, served_by, .. } = region;
     (shards_served < shards)
         .then(|| format!("{name}: {shards_served} of {shards} shards are served by {served_by}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_that_is_missed_always_has_a_reason() {
+        let mut survey = Survey::default();
+        assert_eq!(problem(&survey), "no node answered within 15s");
+        (survey.sample.answered, survey.sample.shards_without_leader) = (true, 2);
+        assert!(problem(&survey).ends_with("shards without a leader: 2"));
+        survey.problems = vec!["n1 is down".to_owned()];
+        assert_eq!(problem(&survey), "n1 is down");
+    }
+
+    #[test]
+    fn a_node_that_lists_no_shard_does_not_show_a_rebuild() {
+        let missing = Regions::default().missing(&RegionWait::Rebuilt, &Topology::three_zones(1));
+        assert_eq!(missing.as_deref(), Some("no shard is listed"));
+    }
 }

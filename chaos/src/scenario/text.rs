@@ -239,7 +239,7 @@ fn complete(
     like: &str,
     places: &BTreeMap<String, Place>,
 ) -> Result<(), String> {
-    let text = super::shipped_text(like).ok_or_else(|| {
+    let text = Scenario::shipped_text(like).ok_or_else(|| {
         let known: Vec<_> = Scenario::shipped().collect();
         format!("there is no scenario {like:?}: write one of {}", known.join(", "))
     })?;

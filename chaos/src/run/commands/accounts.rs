@@ -88,6 +88,10 @@ impl NewAccounts {
 
     /// Each account must have its first write, and take another.
     pub(super) async fn check(&self, run: &Run) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.0.is_empty(),
+            "no account was created, imported or restored before it"
+        );
         for NewAccount { region, api_key, anchor_id } in &self.0 {
             let client = connect(run, region, api_key).await?;
             client
