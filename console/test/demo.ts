@@ -15,6 +15,7 @@ interface Description {
   data_dir: string;
   admin_key_file: string;
   api_key_file: string;
+  localization?: { room?: { console_url: string; photo: string } };
 }
 
 export interface Demo extends Description {
@@ -33,15 +34,19 @@ export function binaryPath(): string {
   return binary;
 }
 
-/** `settings` are `KEY=VALUE`, for all nodes. */
-export async function startDemo(anchorsCsv: string, ...settings: string[]): Promise<Demo> {
+/** Without `anchorsCsv` the demo has the airports and its room. `settings` are `KEY=VALUE`, for all nodes. */
+export async function startDemo(anchorsCsv?: string, ...settings: string[]): Promise<Demo> {
   const binary = binaryPath();
   const directory = mkdtempSync(join(tmpdir(), "anchorhold-console-"));
   const [anchors, dataDir] = [join(directory, "anchors.csv"), join(directory, "data")];
-  writeFileSync(anchors, anchorsCsv);
+  const flags = settings.map((it) => `--set=${it}`);
+  if (anchorsCsv !== undefined) {
+    writeFileSync(anchors, anchorsCsv);
+    flags.push("--anchors", anchors);
+  }
   // A run-time directory of its own keeps the demo apart from one that the user runs.
   const env = { PATH: process.env.PATH, XDG_RUNTIME_DIR: directory };
-  const child = spawn(binary, ["demo", "-o", "json", "--data-dir", dataDir, "--anchors", anchors, ...settings.map((it) => `--set=${it}`)], { env });
+  const child = spawn(binary, ["demo", "-o", "json", "--data-dir", dataDir, ...flags], { env });
   const closed = once(child, "close");
   const stop = async (): Promise<void> => {
     child.kill("SIGINT");

@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anchorhold_client::{AdminClient, Client, ClientConfig, Reason, admin_v1, v1};
-use anchorhold_cluster::{Event, LaunchConfig, ProcessCluster, Topology, write_secret};
+use anchorhold_cluster::{
+    ClusterState, Event, LaunchConfig, ProcessCluster, Topology, write_secret,
+};
 use anchorhold_commands::anchor::locate::Found;
 use anchorhold_commands::context::exit::{Exit, Failure};
 use anchorhold_commands::context::output::{
@@ -32,15 +34,21 @@ use tokio::time::{Instant, sleep};
 use self::regions::Regions;
 
 mod banner;
+mod empty;
 mod lan;
 mod loading;
 mod localize;
 mod proof;
 mod regions;
+mod room;
 
 /// `anchorhold demo`.
 #[derive(Args, Debug)]
 pub(crate) struct DemoArgs {
+    /// For an app's tests: start one node with one empty account, and print its address and key. It
+    /// also stops when its parent process ends, and removes its data. Other commands do not find it
+    #[arg(long, conflicts_with_all = ["nodes_per_zone", "regions", "topology", "data_dir", "anchors", "once", "lan"])]
+    empty: bool,
     /// Nodes in each of the three zones
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=21))]
     nodes_per_zone: u32,
@@ -126,8 +134,10 @@ const IMPATIENT: [&str; 5] = [
 /// If the cluster does not start, or with `--once` if anything was lost.
 pub(crate) async fn run(args: DemoArgs) -> anyhow::Result<()> {
     let (is_once, stop) = (args.once, stop_signal()?);
+    let demo =
+        async { if args.empty { empty::run(&args).await } else { start_and_show(args).await } };
     tokio::select! {
-        result = start_and_show(args) => result,
+        result = demo => result,
         () = stop => {
             // Dropping the cluster has ended its processes.
             tell_lines("\nstopped");
@@ -155,7 +165,8 @@ async fn start_and_show(args: DemoArgs) -> anyhow::Result<()> {
     narrate(args.output, &banner::text(&demo, &found, args.data_dir.is_none()).await?)?;
     let mut view = banner::View::new(&demo, found)?;
     if args.regions.is_none() && demo.fenced.is_empty() {
-        match localize::run(&demo.client, demo.cluster.data_dir()).await {
+        // With --anchors the account holds only those of the file.
+        match localize::run(&demo, args.anchors.is_none() && !args.once).await {
             Ok(outcome) => {
                 narrate(args.output, &format!("\n{}", outcome.text()))?;
                 view.localization = Some(outcome);
@@ -220,24 +231,7 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
         Some(data_dir) => data_dir.clone(),
         None => std::env::temp_dir().join(format!("anchorhold-demo-{}", std::process::id())),
     };
-    let settings = args.settings.iter().map(String::as_str);
-    let set = |setting: &str| format!("--set={setting}");
-    let config = LaunchConfig {
-        binary: std::env::current_exe().context("cannot find this binary")?,
-        data_dir,
-        node_arguments: SMALL_DISK
-            .iter()
-            .chain(&IMPATIENT)
-            .copied()
-            .chain(settings)
-            .map(set)
-            .collect(),
-        node_environment: Vec::new(),
-        ready_timeout: READY_TIMEOUT,
-        is_temporary: args.data_dir.is_none(),
-        topology,
-    };
-    let (cluster, fenced) = launch(config, args.tls).await?;
+    let (cluster, fenced) = launch(args, topology, data_dir).await?;
     if !fenced.is_empty() {
         let problem = format!("a failover has fenced {}", fenced.join(", "));
         let next = "`anchorhold region start REGION` in a running demo shows the ways back";
@@ -251,14 +245,26 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
 
 /// Starts all nodes. Also returns those that a failover has fenced in an earlier run.
 async fn launch(
-    config: LaunchConfig,
-    has_tls: bool,
+    args: &DemoArgs,
+    topology: Topology,
+    data_dir: PathBuf,
 ) -> anyhow::Result<(ProcessCluster, Vec<String>)> {
+    let settings = args.settings.iter().map(String::as_str);
+    let settings = SMALL_DISK.into_iter().chain(IMPATIENT).chain(settings);
+    let config = LaunchConfig {
+        binary: std::env::current_exe().context("cannot find this binary")?,
+        data_dir,
+        node_arguments: settings.map(|setting| format!("--set={setting}")).collect(),
+        node_environment: Vec::new(),
+        ready_timeout: READY_TIMEOUT,
+        is_temporary: args.data_dir.is_none(),
+        topology,
+    };
     let names: Vec<String> = config.topology.nodes().into_iter().map(|node| node.name).collect();
     tell(&format!("starting {}", counted(names.len() as u64, "node")));
     let mut progress = Progress::new("nodes", names.len() as u64);
     let mut cluster = ProcessCluster::prepare(config)?;
-    if has_tls {
+    if args.tls {
         cluster.enable_tls()?;
     }
     for node in cluster.state()?.nodes {
@@ -272,6 +278,16 @@ async fn launch(
     };
     let fenced = cluster.wait_started(&names, &mut count).await?;
     Ok((cluster, fenced))
+}
+
+fn client_config(state: &ClusterState, api_key: String) -> ClientConfig {
+    ClientConfig {
+        endpoints: state.endpoints(),
+        ca_file: state.ca_file(),
+        api_key,
+        deadline: CALL_DEADLINE,
+        ..ClientConfig::default()
+    }
 }
 
 impl Demo {

@@ -11,6 +11,7 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
         "demo",
         &[
             ("Start three zones on this machine. Other commands then use this demo.", ""),
+            ("Start an empty node for an app's tests, and print its address and key.", "--empty"),
             ("Kill a zone, verify that nothing was lost, and exit.", "--once"),
             ("Start two paired regions, and keep their data.", "--regions 2 --data-dir demo-data"),
         ],
@@ -107,6 +108,7 @@ const EXAMPLES: [(&str, &[Example]); 10] = [
         &[
             ("Kill, partition and freeze a node of a test cluster, in about a minute.", "smoke"),
             ("Run one round of a scenario with a fixed seed.", "zone-loss --rounds 1 --seed 7"),
+            ("Run your own test while each zone is lost.", "zone-loss --app ./test.sh"),
         ],
     ),
 ];

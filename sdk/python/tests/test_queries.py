@@ -73,8 +73,8 @@ class Recipes(unittest.TestCase):
         self.enterContext(mock.patch.dict(os.environ, PATH=path, XDG_RUNTIME_DIR=str(directory)))
         self.enterContext(contextlib.chdir(directory))
         exec(fixture, page)
-        flags = f"--data-dir={directory}/demo", f"--set=resolve_log={directory}/resolves.ndjson"
-        address, key = self.enterContext(page["empty_cluster"](directory, *flags))
+        resolve_log = f"--set=resolve_log={directory}/resolves.ndjson"
+        address, key = self.enterContext(page["empty_cluster"](resolve_log))
         os.environ.update(ANCHORHOLD_ENDPOINTS=address, ANCHORHOLD_API_KEY=key)
         client = self.enterContext(ah.Client())
         urgent, minor, closed = (
@@ -104,12 +104,13 @@ class Recipes(unittest.TestCase):
         self.assertEqual((first, tickets_page(token)), (tickets[:20], (tickets[20:], "")))
 
     def check_resolve_log(self, client, found, unused):
-        folders = "--model=demo/scene/sparse", "--images=demo/scene/images"
+        scene = cluster.shared().data_dir / "scene"
+        folders = f"--model={scene}/sparse", f"--images={scene}/images"
         command("anchor", "map", "build", found.id, *folders, "--no-floor")
         client.set_feature_map(unused, client.get_feature_map(found))
         command("export", "anchors.ndjson")
         os.environ["ANCHORHOLD_API_KEY"] = client.create_token("ann", search=True).secret
-        localize = "localize", "demo/scene/queries/query-1.png"
+        localize = "localize", f"{scene}/queries/query-1.png"
         command(*localize, "--anchor", found.id)
         self.assertRaises(subprocess.CalledProcessError, command, *localize, "--near=1,2")
         # A thread of the node writes the lines.

@@ -138,7 +138,7 @@ fn exports(endpoints: &[String], api_key_file: Option<&Path>, ca_file: Option<&P
 
 /// The web console of the last node, which none of the suggested commands kills. The link holds no key:
 /// a browser would keep it in its history.
-fn console_url(demo: &Demo) -> anyhow::Result<String> {
+pub(super) fn console_url(demo: &Demo) -> anyhow::Result<String> {
     let state = demo.cluster.state()?;
     let node = state.nodes.iter().rfind(|node| !demo.fenced.contains(&node.name));
     Ok(format!("{}/console/", node.context("every node is fenced")?.endpoint()))

@@ -23,13 +23,7 @@ pub(super) async fn load(
     args: &DemoArgs,
 ) -> anyhow::Result<Demo> {
     let state = cluster.state()?;
-    let config = |api_key: String| ClientConfig {
-        endpoints: state.endpoints(),
-        ca_file: state.ca_file(),
-        api_key,
-        deadline: CALL_DEADLINE,
-        ..ClientConfig::default()
-    };
+    let config = |api_key: String| client_config(&state, api_key);
     let admin = AdminClient::new(config(cluster.admin_key()?))?;
     if fenced.is_empty() {
         wait_until_whole(&admin, state.nodes.len()).await?;
@@ -94,7 +88,10 @@ fn source(args: &DemoArgs) -> anyhow::Result<Source> {
 }
 
 /// The demo's account; returns its key. Made once for each data directory.
-async fn account(cluster: &ProcessCluster, admin: &AdminClient) -> anyhow::Result<String> {
+pub(super) async fn account(
+    cluster: &ProcessCluster,
+    admin: &AdminClient,
+) -> anyhow::Result<String> {
     let path = cluster.data_dir().join("demo.key");
     if let Ok(text) = std::fs::read_to_string(&path) {
         return Ok(text.trim().to_owned());

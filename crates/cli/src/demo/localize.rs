@@ -1,19 +1,21 @@
 //! The demo's localization: an anchor is hosted from frames of a rendered scene, and resolved from
 //! another session's.
 //!
-//! The anchor is deleted afterwards, so the demo's account holds only what was loaded. The photos and
+//! The anchor stays as that of the [`room`], or is deleted afterwards. The photos and
 //! frames stay in the data directory, for the examples of `docs/apps/photos.md`.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anchorhold_client::{Axes, Client, Resolver, v1};
+use anchorhold_client::{Axes, Resolver, v1};
 use anchorhold_photos::{Photo, PosedPhoto, Scene};
 use anchorhold_proto::convert::{transform_from_wire, transform_to_wire};
 use anyhow::Context as _;
 use serde::Serialize;
 use serde_json::{Value, json};
+
+use super::room::{self, Room};
+use super::{Demo, banner};
 
 /// How the pose that was found compares with the one that the view was rendered from.
 #[derive(Serialize)]
@@ -25,6 +27,9 @@ pub(super) struct Outcome {
     inliers: usize,
     position_error_m: f64,
     rotation_error_deg: f64,
+    /// Without --anchors and --once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    room: Option<Room>,
 }
 
 /// The frames of one device, in a tracking frame of its own.
@@ -35,21 +40,25 @@ struct Session {
     description: Value,
 }
 
-/// Hosts an anchor in the scene, and resolves it through the cluster.
+/// Hosts an anchor in the scene, and resolves it through the cluster. With `keeps_room` it stays,
+/// unless an earlier run has left its own.
 ///
 /// # Errors
 /// If the files cannot be written, the cluster fails, or the anchor is not found.
-pub(super) async fn run(client: &Client, data_dir: &Path) -> anyhow::Result<Outcome> {
-    let folder = data_dir.join("scene");
+pub(super) async fn run(demo: &Demo, keeps_room: bool) -> anyhow::Result<Outcome> {
+    let (client, folder) = (&demo.client, demo.cluster.data_dir().join("scene"));
     let [host, resolve] = tokio::task::block_in_place(|| prepare(&folder))?;
-    let anchor = v1::Anchor {
-        pose: Some(v1::Pose::on_earth(0.0, 0.0, 0.0)),
-        properties: BTreeMap::from([("name".to_owned(), "rendered scene".to_owned())]),
-        ..v1::Anchor::default()
-    };
+    let mut kept = if keeps_room { room::find(client).await? } else { None };
+    let stays = keeps_room && kept.is_none();
+    let anchor = room::anchor(stays);
     let hosted =
         client.host(host.frames, Axes::OpenCv, host.tracking_from_anchor, anchor, None).await?;
-    let prior = v1::localize_request::Prior::Position(v1::PositionPrior::on_earth(0.0, 0.0, 20.0));
+    let id = hosted.anchor.id;
+    if stays {
+        room::add_notes(client, &id).await?;
+        kept = Some(id.clone());
+    }
+    let prior = v1::localize_request::Prior::Anchors(v1::AnchorIds { ids: vec![id.clone()] });
     let request = v1::LocalizeRequest { prior: Some(prior), ..Default::default() };
     let mut resolver = Resolver::new(client, request, Axes::OpenCv);
     let resolved = async {
@@ -63,12 +72,16 @@ pub(super) async fn run(client: &Client, data_dir: &Path) -> anyhow::Result<Outc
         anyhow::bail!("the rendered anchor was not found: {why}")
     };
     let resolved = resolved.await;
-    client.delete_anchor(hosted.anchor.id.as_str()).await?;
+    if !stays {
+        client.delete_anchor(id.as_str()).await?;
+    }
     let found = resolved?;
     let pose = found.tracking_from_anchor.context("the result has no tracked pose")?;
     let error =
         transform_from_wire(resolve.tracking_from_anchor).inv_mul(&transform_from_wire(pose));
+    let console_url = banner::console_url(demo)?;
     Ok(Outcome {
+        room: kept.map(|id| Room::new(id, &console_url, &folder)),
         rendered_scene: folder,
         photos: hosted.summary.frames as usize,
         landmarks: hosted.summary.landmarks as usize,
@@ -145,13 +158,16 @@ impl Outcome {
         format!(
             "Hosted an anchor in a rendered scene (no real photos): {} frames gave a map of {} landmarks.\n\
              Another session resolved it with {} inliers, {:.1} mm and {:.2}° from where it was put.\n\
-             The frames, and the same views with a COLMAP model, are in {}",
+             The frames, and the same views with a COLMAP model, are in {}\n{}",
             self.photos,
             self.landmarks,
             self.inliers,
             self.position_error_m * 1e3,
             self.rotation_error_deg,
-            self.rendered_scene.display()
+            self.rendered_scene.display(),
+            self.room
+                .as_ref()
+                .map_or_else(|| "That anchor is deleted again.".to_owned(), Room::text)
         )
     }
 }
