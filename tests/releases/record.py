@@ -279,7 +279,7 @@ def commands(binary: str, path: list[str]) -> list[str]:
     text = subprocess.check_output([binary, *path, "-h"], text=True)
     flags = re.findall(r"^ {2,6}(?:-\w, )?(--[a-z0-9-]+)\s", text, re.MULTILINE)
     lines = [" ".join([*path, *sorted(set(flags))])]
-    listed = text.partition("\nCommands:\n")[2].partition("\n\n")[0]
+    listed = "\n".join(re.findall(r"(?ms)^(?:\w+ c|C)ommands:\n(.*?)\n\n", text))
     for name in re.findall(r"^  ([a-z][a-z-]*)", listed, re.MULTILINE):
         if name != "help":
             lines += commands(binary, [*path, name])

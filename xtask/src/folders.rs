@@ -157,10 +157,11 @@ const CLI: Table = Table {
     layers: &[
         ("admin", &[]),
         ("examples", &[]),
+        ("groups", &[]),
         ("man", &[]),
         ("node", &[]),
         ("demo", &[]),
-        ("chaos", &[]),
+        ("chaos", &["node"]),
     ],
     upward_exports: &[],
 };

@@ -24,6 +24,7 @@ mod admin;
 mod chaos;
 mod demo;
 mod examples;
+mod groups;
 mod man;
 mod node;
 
@@ -33,9 +34,12 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+chaos");
 #[cfg(not(debug_assertions))]
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Help is wrapped at this width, or at the terminal's if that is less.
+const HELP_COLUMNS_MAX: usize = 100;
+
 /// Anchorhold is a replicated store for spatial anchors, which AR apps find by position or by camera
 #[derive(Parser, Debug)]
-#[command(name = "anchorhold", version = VERSION, after_help = exit::HELP, max_term_width = 100)]
+#[command(name = "anchorhold", version = VERSION, after_help = exit::HELP, max_term_width = HELP_COLUMNS_MAX)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -123,7 +127,7 @@ fn main() -> ExitCode {
 }
 
 fn parse() -> Result<Cli, clap::Error> {
-    let command = examples::add(Cli::command());
+    let command = groups::add(examples::add(Cli::command()), HELP_COLUMNS_MAX);
     let misspelt = admin::variables::misspelt(&command);
     let mut command = without_empty_variables(command);
     let mut matches = command.try_get_matches_from_mut(std::env::args_os())?;

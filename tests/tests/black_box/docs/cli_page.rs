@@ -65,12 +65,13 @@ fn the_page_of_commands_lists_every_one_with_its_flags() {
 fn collect(commands: &mut Vec<(String, Help)>, command: &str, parent: &Help) {
     let help = Help::of(command);
     let mut own = help.clone();
-    for section in own.sections.iter_mut().filter(|it| it.heading != "Commands") {
+    for section in own.sections.iter_mut().filter(|it| !it.lists_commands()) {
         let inherited = parent.section(&section.heading);
         section.items.retain(|item| !inherited.is_some_and(|it| it.items.contains(item)));
     }
     commands.push((command.to_owned(), own));
-    for (name, _) in help.section("Commands").into_iter().flat_map(|section| &section.items) {
+    for (name, _) in help.sections.iter().filter(|it| it.lists_commands()).flat_map(|it| &it.items)
+    {
         collect(commands, &subcommand(command, name), &help);
     }
 }
@@ -104,9 +105,9 @@ fn write_command(
     let (about, usage) = (escaped(help.about.trim()), help.usage.trim());
     write!(page, "\n{level} {command}\n\n{about}\n\n```text\n{usage}\n```\n").unwrap();
     let mut named = Vec::new();
-    for Section { heading, items } in help.sections.iter().filter(|section| *section != shared) {
-        if heading == "Commands" {
-            write_subcommands(page, command, items);
+    for section @ Section { heading, items } in help.sections.iter().filter(|it| *it != shared) {
+        if section.lists_commands() {
+            write_subcommands(page, command, section);
             continue;
         }
         let (known, items) = items.iter().cloned().partition(|item| common.items.contains(item));
@@ -130,7 +131,7 @@ fn subcommand(command: &str, names: &str) -> String {
 }
 
 /// Lists only the names, because each links to a section that begins with its summary.
-fn write_subcommands(page: &mut String, command: &str, items: &[(String, String)]) {
+fn write_subcommands(page: &mut String, command: &str, Section { heading, items }: &Section) {
     let links = items.iter().map(|(name, summary)| {
         let link = format!("[`{name}`](#{})", subcommand(command, name).replace(' ', "-"));
         // A command's own help does not name its aliases.
@@ -139,7 +140,7 @@ fn write_subcommands(page: &mut String, command: &str, items: &[(String, String)
             None => link,
         }
     });
-    write!(page, "\nCommands: {}.\n", links.collect::<Vec<_>>().join(", ")).unwrap();
+    write!(page, "\n{heading}: {}.\n", links.collect::<Vec<_>>().join(", ")).unwrap();
 }
 
 fn write_table(page: &mut String, Section { heading, items }: &Section) {
@@ -211,6 +212,11 @@ impl Help {
 }
 
 impl Section {
+    /// The binary's own help has several such sections, such as `Everyday commands`.
+    fn lists_commands(&self) -> bool {
+        self.heading.to_lowercase().ends_with("commands")
+    }
+
     /// Takes a line that begins an item or continues the description of the last one.
     fn add(&mut self, line: &str) {
         let text = line.trim();
