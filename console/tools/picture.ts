@@ -106,6 +106,7 @@ async function plan(page: Page, demo: Demo, client: Client, frames: Frame[]): Pr
   await shows(page, ".neighbors", "from Books");
   await page.locator('#plan .landmarks[d^="M"]').waitFor({ state: "attached" });
   await page.getByText("Zoom to it").click();
+  await shows(page, "#plan-status", /^Live/);
   await page.screenshot({ path: PLAN_OUTPUT });
 }
 
