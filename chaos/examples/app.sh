@@ -7,9 +7,16 @@ until [ -e "$CHAOS_DONE_FILE" ]; do
     count=$((count + 1))
     # A call may fail during a fault. Only acknowledged writes must survive.
     if anchorhold anchor create --lat 47.38 --lon 8.54 --alias "note-$count" >/dev/null; then
-        acknowledged="$acknowledged alias:note-$count"
+        acknowledged="$acknowledged note-$count"
     fi
     sleep 0.2
 done
-echo "$acknowledged" | xargs -n 100 anchorhold anchor get >/dev/null
+# A failed read is no lost write, so repeat it.
+until stored=$(anchorhold anchor list -o json); do sleep 1; done
+for alias in $acknowledged; do
+    case $stored in
+        *"\"$alias\""*) ;;
+        *) echo "$alias is lost"; exit 1 ;;
+    esac
+done
 echo "every acknowledged anchor is there"

@@ -124,7 +124,7 @@ async fn an_app_that_loses_a_write_fails_the_run() {
     // The example finishes only after the loss.
     let done = "until [ -e \"$CHAOS_DONE_FILE\" ]; do sleep 0.1; done; touch done";
     let app = format!("({lose}; {done}) & CHAOS_DONE_FILE=done sh '{EXAMPLE}'");
-    let expected = ["app_passes was broken", "after 1 fault.", "the app's last output", "note-1"];
+    let expected = ["app_passes was broken", "exited with 1 after 1 fault.", "  note-1 is lost"];
     check(&place.run(&app).output().unwrap(), 1, &expected);
 }
 
