@@ -131,6 +131,13 @@ fn remove_abandoned(parent: &Path) {
 fn is_abandoned(directory: &Path) -> bool {
     // A demo that has just made its directory has no state yet, and takes the lock first.
     let Ok(Some(state)) = StateFile::of(directory).read() else { return false };
+    // Somebody wants to keep data that was copied or renamed, or resumed with --data-dir.
+    let is_original =
+        state.admin_key_file.parent().and_then(Path::file_name) == directory.file_name();
+    let was_killed = state.owner.is_some_and(|owner| !owner.is_alive());
+    if !is_original || !was_killed {
+        return false;
+    }
     let lock = File::options().write(true).open(directory.join(LOCK_FILE));
     // The node of a killed demo writes until it has shut down.
     lock.is_ok_and(|lock| lock.try_lock().is_ok()) && !state.nodes.iter().any(NodeState::is_alive)

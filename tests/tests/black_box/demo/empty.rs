@@ -160,6 +160,32 @@ async fn the_next_start_removes_the_data_of_one_that_was_killed_and_no_other() {
     assert_eq!(entries(home.path()), [""; 0]);
 }
 
+#[tokio::test]
+async fn the_next_start_keeps_the_data_of_a_killed_one_that_was_renamed_or_resumed() {
+    let (_permit, home) = (reserve_nodes(1).await, tempfile::tempdir().unwrap());
+    let mut killed = Started::demo(home.path(), &["-o=json"]);
+    let ready = killed.ready();
+    drop(killed);
+    ready.wait_until_ended().await;
+    let (original, saved) = (Path::new(&ready.data_dir), format!("{}.saved", ready.data_dir));
+    let survives_a_start = || {
+        let mut next = Started::demo(home.path(), &["-o=json"]);
+        next.ready();
+        next.stop(Signal::TERM);
+        original.join("admin.key").exists()
+    };
+    std::fs::rename(original, &saved).unwrap();
+    std::os::unix::fs::symlink(&saved, original).unwrap();
+    assert!(survives_a_start(), "the renamed directory, or the link to it, is gone");
+
+    std::fs::remove_file(original).unwrap();
+    std::fs::rename(&saved, original).unwrap();
+    // As a demo with --data-dir leaves it.
+    let cleared = StateFile::of(original).update(|state| Ok(state.owner.take()));
+    cleared.unwrap();
+    assert!(survives_a_start(), "the resumed directory is gone");
+}
+
 #[test]
 fn a_wrong_flag_or_setting_fails_and_leaves_nothing() {
     let home = tempfile::tempdir().unwrap();
