@@ -200,7 +200,7 @@ await test("without a quorum nothing is live with either key, and no dead node l
   await shows(page, "#map-status", /^Live1 anchor in/);
   for (const zone of ["a", "b"]) await demo.run("zone", "kill", zone);
   await shows(page, "#outage", /No answer from (\d+) of the account's \1 shard/);
-  assert.equal(await page.getByText("Live", { exact: true }).filter({ visible: true }).count(), 0);
+  assert.equal(await page.getByText(/\bLive/).filter({ visible: true }).count(), 0);
   await shows(page, "#map-status strong", "Not live");
   await shows(page, "#results", "Not live: this may be out of date");
   await openTab("Cluster");
