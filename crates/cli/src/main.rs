@@ -234,7 +234,8 @@ mod tests {
         cli.build();
         for (path, command) in leaves("", &cli) {
             let has_forms = command.get_arguments().any(|flag| flag.get_short() == Some('o'));
-            assert!(has_forms || [" start", " completions"].contains(&path.as_str()), "{path}");
+            let without_result = [" start", " completions", " chaos supervise"];
+            assert!(has_forms || without_result.contains(&path.as_str()), "{path}");
             let names: Vec<_> = command.get_all_aliases().chain([command.get_name()]).collect();
             assert_eq!(names.contains(&"list"), names.contains(&"ls"), "{path}");
         }
