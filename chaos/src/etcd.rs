@@ -124,8 +124,11 @@ pub async fn run(
     run.finish(directory).await
 }
 
-/// Whether etcd can be put through all of it.
-fn check(scenario: &Scenario) -> anyhow::Result<()> {
+/// Checks that etcd can be put through all of a scenario.
+///
+/// # Errors
+/// If its topology, or one of its faults, commands or workloads, is not for etcd.
+pub fn check(scenario: &Scenario) -> anyhow::Result<()> {
     ensure!(
         scenario.zones().len() == 3,
         "etcd is run on three nodes: use the topology three-zones"

@@ -193,5 +193,8 @@ fn check_only_validates_a_scenario() {
     let setting = format!("node_settings = [\"placement.dwon_ms=1\"]{SCENARIO}");
     check(&validated(&setting), 4, &["node_settings", "dwon_ms"]);
     check(&validated(&format!("app = \"touch ran\"{SCENARIO}")), 4, &["unknown field `app`"]);
+    let on_etcd = |name| place.chaos(&["run", "--check", name, "--system", "etcd"]).output();
+    check(&on_etcd("smoke").unwrap(), 0, &["valid"]);
+    check(&on_etcd("tiny.toml").unwrap(), 4, &["etcd is run on three nodes"]);
     assert!(!["ran", "chaos-runs"].iter().any(|name| place.file(name).exists()));
 }

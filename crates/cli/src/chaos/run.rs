@@ -153,6 +153,9 @@ pub(crate) async fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
     let Some(named) = args.scenario else { return run_all(args.seed, args.how).await };
     let (scenario, text) = Scenario::load(&named)?;
     if args.check {
+        if args.how.system == ETCD {
+            etcd::check(&scenario)?;
+        }
         validate::run(&scenario, args.how.driver(), &args.how.settings, args.how.output)?;
         return Ok(ExitCode::SUCCESS);
     }
