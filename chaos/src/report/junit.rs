@@ -29,6 +29,7 @@ pub fn junit(report: &Report) -> String {
         let name = format!("{}_{}", budget.name, budget.statistic.suffix());
         let outcome = match (budget.is_met(), budget.value) {
             (Some(true), _) => Outcome::Passed,
+            (Some(false), _) if budget.is_unreached => Outcome::Failed("never reached".to_owned()),
             (Some(false), Some(value)) => Outcome::Failed(format!(
                 "{}, budget {}",
                 budget.amount(value),
@@ -83,7 +84,8 @@ fn written(report: &Report, cases: &[(String, Outcome)]) -> String {
             }
         };
     }
-    let text = escaped(&format!("{}\n{}", report.summary, report.notes.join("\n")));
+    let app = report.app.as_ref().map_or("", |app| app.output.as_str());
+    let text = escaped(&format!("{}\n{}\n{app}", report.summary, report.notes.join("\n")));
     let _ = writeln!(xml, "  <system-out>{}</system-out>", text.trim());
     xml.push_str("</testsuite>\n");
     xml

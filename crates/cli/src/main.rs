@@ -24,6 +24,7 @@ mod admin;
 mod chaos;
 mod demo;
 mod examples;
+mod groups;
 mod man;
 mod node;
 
@@ -33,9 +34,12 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), "+chaos");
 #[cfg(not(debug_assertions))]
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Help is wrapped at this width, or at the terminal's if that is less.
+const HELP_COLUMNS_MAX: usize = 100;
+
 /// Anchorhold is a replicated store for spatial anchors, which AR apps find by position or by camera
 #[derive(Parser, Debug)]
-#[command(name = "anchorhold", version = VERSION, after_help = exit::HELP, max_term_width = 100)]
+#[command(name = "anchorhold", version = VERSION, after_help = exit::HELP, max_term_width = HELP_COLUMNS_MAX)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -123,7 +127,7 @@ fn main() -> ExitCode {
 }
 
 fn parse() -> Result<Cli, clap::Error> {
-    let command = examples::add(Cli::command());
+    let command = groups::add(examples::add(Cli::command()), HELP_COLUMNS_MAX);
     let misspelt = admin::variables::misspelt(&command);
     let mut command = without_empty_variables(command);
     let mut matches = command.try_get_matches_from_mut(std::env::args_os())?;
@@ -230,7 +234,8 @@ mod tests {
         cli.build();
         for (path, command) in leaves("", &cli) {
             let has_forms = command.get_arguments().any(|flag| flag.get_short() == Some('o'));
-            assert!(has_forms || [" start", " completions"].contains(&path.as_str()), "{path}");
+            let without_result = [" start", " completions", " chaos supervise"];
+            assert!(has_forms || without_result.contains(&path.as_str()), "{path}");
             let names: Vec<_> = command.get_all_aliases().chain([command.get_name()]).collect();
             assert_eq!(names.contains(&"list"), names.contains(&"ls"), "{path}");
         }
