@@ -308,7 +308,10 @@ fn unreached(
     // The last sample may be older than the recovery that the run waited for in the end.
     let is_over = |looked_ns: u64| story.is_unrecovered() || bound_ms <= ms(looked_ns);
     let is_cut_short = |looked_ns: u64| next_fault_ns(fault, story).is_some() || is_over(looked_ns);
+    let during = applied_ns..fault.healed_ns.unwrap_or(u64::MAX);
+    let is_seen = story.samples.iter().any(|(at_ns, it)| it.answered && during.contains(at_ns));
     match measure {
+        "rebuilt_ms" if !is_seen => Some("no sample was answered while it was on".to_owned()),
         "rebuilt_ms" => {
             let missing = samples_of_loss(fault, story).last()?.1.replicas_missing;
             let is_never = rebuilt(fault, story).is_none();
@@ -417,6 +420,15 @@ mod tests {
         let asked = BTreeMap::from([("rebuilt_ms_max".to_owned(), 1.0)]);
         let never = never_reached(&asked, &story, 3);
         assert_eq!(never.is_empty(), rebuilt_ms.is_some(), "{never:?}");
+    }
+
+    #[test]
+    fn a_fault_without_an_answered_sample_has_no_rebuild() {
+        let mut story = Story::of(&[fault(), sample(2, 0, [8, 8, 0]), sample(7, 0, [8, 8, 8])]);
+        let asked = BTreeMap::from([("rebuilt_ms_max".to_owned(), 20_000.0)]);
+        assert!(never_reached(&asked, &story, 3).is_empty());
+        story.samples[0].1.answered = false;
+        assert!(never_reached(&asked, &story, 3)[0].text.contains("no sample was answered"));
     }
 
     #[test]
