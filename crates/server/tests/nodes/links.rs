@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use anchorhold_proto::convert::transform_from_wire;
+use anchorhold_proto::text::to_hex;
 use anchorhold_proto::{Reason, v1};
 use nalgebra::{Isometry3, Vector3};
+use prost::Message as _;
+use sha2::{Digest as _, Sha256};
 
 use crate::cluster::{Cluster, geo};
 use crate::credentials::{area, known_ids, only, own_terms};
@@ -184,4 +187,31 @@ async fn one_users_many_links_push_out_nobody_and_a_phone_lists_the_rest() {
         v1::Anchor { id: wall.clone(), audience: texts(&["creator"]), ..Default::default() };
     cluster.anchors(0, &key).update_anchor(v1::UpdateAnchorRequest::from(hidden)).await.unwrap();
     assert_eq!(list(&wall).await, Err(Reason::AnchorNotFound));
+}
+
+/// Devices keep digests, so every release must compute the same one.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_digest_of_a_page_is_the_hash_of_its_encoded_anchors() {
+    let cluster = start(1).await;
+    let key = cluster.account("app", 1).await;
+    let wall = cluster.put(&key, anchor(0.0, Vec::new())).await.unwrap().id;
+    let note = v1::Anchor {
+        properties: [("text".to_owned(), "x".repeat(200))].into(),
+        tags: texts(&["note"]),
+        ..anchor(1.0, vec![link(&wall, &Isometry3::identity())])
+    };
+    for _ in 0..16 {
+        cluster.put(&key, note.clone()).await.unwrap();
+    }
+    let list = async |known_digest: Option<String>| {
+        let filter = Some(v1::Filter { linked_to: wall.clone(), ..Default::default() });
+        let request = v1::ListAnchorsRequest { filter, known_digest, ..Default::default() };
+        cluster.anchors(0, &key).list_anchors(request).await.unwrap().into_inner()
+    };
+    let page = list(None).await;
+    let bytes = page.anchors.iter().flat_map(|it| it.encode_length_delimited_to_vec());
+    let digest = Some(to_hex(&Sha256::digest(Vec::from_iter(bytes))[..16]));
+    assert_eq!((page.anchors.len(), &page.digest), (16, &digest));
+    let unchanged = list(page.digest).await;
+    assert_eq!((unchanged.anchors.len(), unchanged.digest), (0, digest));
 }
