@@ -1,6 +1,7 @@
 """How queries.py measures its rows in turns, and prints them."""
 
 import contextlib
+import gc
 import re
 import statistics
 import sys
@@ -102,6 +103,8 @@ class Row:
 
 
 def measure(rows: list[Row], rounds: int, seconds: float) -> None:
+    # Otherwise a client's time would include the collector's walks over all notes.
+    gc.freeze()
     for row in rows:
         row.warm_up(seconds)
     settle(servers := {server for row in rows for server in row.servers})
