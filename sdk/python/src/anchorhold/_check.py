@@ -1,4 +1,8 @@
-"""Checks the types of arguments, with errors that name the argument. Nodes check the ranges."""
+"""Checks the types of arguments, with errors that name the argument. Nodes check the ranges.
+
+Batches run these checks for every item, so the usual types are accepted first: abstract classes are
+slow to test for, and names are slow to format.
+"""
 
 import math
 import numbers
@@ -22,7 +26,7 @@ def instance(name: str, value: object, kind: type[T]) -> T:
 
 
 def text(name: str, value: object) -> str:
-    return instance(name, value, str)
+    return value if isinstance(value, str) else instance(name, value, str)
 
 
 def optional_text(name: str, value: object) -> str:
@@ -37,6 +41,8 @@ def etag(value: object) -> str:
 
 
 def number(name: str, value: object) -> float:
+    if type(value) is float and math.isfinite(value):
+        return value
     if isinstance(value, bool) or not isinstance(value, numbers.Real):
         raise wrong_type(name, "a number", value)
     if not math.isfinite(value):
@@ -58,6 +64,8 @@ def integer(name: str, value: object, least: int = 0) -> int:
 
 def items(name: str, values: Iterable[T]) -> list[T]:
     """Refuses a lone string, which would count as its characters."""
+    if type(values) in (list, tuple):
+        return list(values)
     if isinstance(values, str | bytes) or not isinstance(values, Iterable):
         raise wrong_type(name, "a list", values)
     return list(values)
@@ -79,10 +87,12 @@ def properties(values: Mapping[str, str] | None) -> dict[str, str]:
         return {}
     if not isinstance(values, Mapping):
         raise wrong_type("properties", "a dict", values)
-    return {
-        text("a property's key", key): text(f"property {key!r}", value)
-        for key, value in values.items()
-    }
+    result = dict(values.items())
+    for key, value in result.items():
+        if not (isinstance(key, str) and isinstance(value, str)):
+            text("a property's key", key)
+            text(f"property {key!r}", value)
+    return result
 
 
 def duration(name: str, value: float | timedelta) -> timedelta:

@@ -62,13 +62,13 @@ def update_request(update: AnchorUpdate) -> pb.UpdateAnchorRequest:
 
 
 def upsert_request(anchor: NewAnchor, paths: Sequence[str]) -> pb.UpdateAnchorRequest:
-    message = _wire.new_anchor(anchor)
-    if not message.alias:
+    fields = _wire.anchor_fields(anchor)
+    if not fields["alias"]:
         raise ValueError("an upsert needs an anchor with an alias")
     if anchor.pose.orientation is UNSET_ORIENTATION:
         # The node then keeps the stored orientation.
-        frame = message.pose.geo if message.pose.HasField("geo") else message.pose.local
-        frame.ClearField("orientation")
+        (frame,) = fields["pose"].values()
+        del frame["orientation"]
     return pb.UpdateAnchorRequest(
-        anchor=message, update_mask={"paths": _check.texts("paths", paths)}, allow_missing=True
+        anchor=fields, update_mask={"paths": _check.texts("paths", paths)}, allow_missing=True
     )

@@ -11,6 +11,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from anchorhold import _check, _geojson
 from anchorhold._check import integer, number, optional_number
 from anchorhold._types import (
+    UNSET_ORIENTATION,
     Accuracy,
     Along,
     Anchor,
@@ -68,14 +69,15 @@ def _coordinates(place: Pose | LatLon | LocalXY) -> dict[str, Any]:
     }
 
 
-def pose(value: Pose) -> pb.Pose:
+def pose(value: Pose) -> dict[str, Any]:
+    """The fields of a pose. Protobuf would copy a message into the one that holds it."""
     if not isinstance(value, GeoPose | LocalPose):
         raise _check.wrong_type("pose", "a GeoPose or a LocalPose", value)
-    x, y, z, w = _check.vector("orientation", value.orientation, 4)
-    turn = pb.Quaternion(x=x, y=y, z=z, w=w)
-    if isinstance(value, GeoPose):
-        return pb.Pose(geo=pb.GeoPose(**_coordinates(value), orientation=turn))
-    return pb.Pose(local=pb.LocalPose(**_coordinates(value), orientation=turn))
+    turn = {"w": 1.0}
+    if value.orientation is not UNSET_ORIENTATION:
+        turn = dict(zip("xyzw", _check.vector("orientation", value.orientation, 4), strict=True))
+    frame = "geo" if isinstance(value, GeoPose) else "local"
+    return {frame: {**_coordinates(value), "orientation": turn}}
 
 
 def point(name: str, value: Pose) -> dict[str, Any]:
@@ -266,19 +268,24 @@ def _links(values: Iterable[Link]) -> list[pb.Link]:
 
 
 def new_anchor(value: NewAnchor) -> pb.Anchor:
+    return pb.Anchor(**anchor_fields(value))
+
+
+def anchor_fields(value: NewAnchor) -> dict[str, Any]:
+    """Protobuf skips a field that is `None`, but makes a container for an empty one."""
     _check.instance("each of anchors", value, NewAnchor)
-    return pb.Anchor(
-        pose=pose(value.pose),
-        alias=_check.optional_text("alias", value.alias),
-        tags=_check.texts("tags", value.tags),
-        properties=_check.properties(value.properties),
-        accuracy=_accuracy(value.accuracy),
-        quality=optional_number("quality", value.quality),
-        expire_time=_expire_time(value.expire_time),
-        creator=_check.optional_text("creator", value.creator),
-        audience=_check.texts("audience", value.audience),
-        links=_links(value.links),
-    )
+    return {
+        "pose": pose(value.pose),
+        "alias": _check.optional_text("alias", value.alias),
+        "tags": _check.texts("tags", value.tags) or None,
+        "properties": _check.properties(value.properties) or None,
+        "accuracy": _accuracy(value.accuracy),
+        "quality": optional_number("quality", value.quality),
+        "expire_time": _expire_time(value.expire_time),
+        "creator": _check.optional_text("creator", value.creator),
+        "audience": _check.texts("audience", value.audience) or None,
+        "links": _links(value.links) or None,
+    }
 
 
 def update(
