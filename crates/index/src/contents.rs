@@ -196,7 +196,8 @@ impl Contents {
         operations.retain(|operation| !met.contains(operation) && !operation.is_in(&erased));
         operations.extend(met);
         operations.sort_unstable();
-        self.operations = operations.into();
+        // A copy has no spare capacity. The allocator would ignore shrinking by less than half.
+        self.operations = operations.iter().copied().collect();
         let mut touched = BTreeSet::new();
         for (id, place) in pending {
             self.set(id, place, shard_time, &mut touched);

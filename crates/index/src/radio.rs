@@ -3,7 +3,7 @@
 //! Tags are kept as 64-bit hashes. A collision can only add a candidate, so a search checks each
 //! against its record.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use anchorhold_model::{Anchor, Key, KeyRange};
@@ -20,7 +20,41 @@ pub(crate) struct RadioIndex {
     /// A tag's hash and an anchor's key, as bytes: aligned, it would take a third more.
     postings: SortedSet<(u64, [u8; 16])>,
     /// Only anchors that have radio tags or a creator.
-    of: BTreeMap<Key, RadioTags>,
+    anchors: SortedSet<TaggedAnchor>,
+}
+
+/// Equal and ordered by its key alone.
+#[derive(Clone)]
+struct TaggedAnchor {
+    key: Key,
+    tags: RadioTags,
+}
+
+impl TaggedAnchor {
+    /// A value to find the anchor with this key in a set.
+    fn key(key: Key) -> Self {
+        Self { key, tags: RadioTags::default() }
+    }
+}
+
+impl PartialEq for TaggedAnchor {
+    fn eq(&self, other: &Self) -> bool {
+        self.key == other.key
+    }
+}
+
+impl Eq for TaggedAnchor {}
+
+impl PartialOrd for TaggedAnchor {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for TaggedAnchor {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.key.cmp(&other.key)
+    }
 }
 
 pub(crate) fn hash<T: Hash + ?Sized>(value: &T) -> u64 {
@@ -43,24 +77,26 @@ pub(crate) fn hash_creator(creator: &str) -> u64 {
 impl RadioIndex {
     /// Replaces an anchor's tags. Without any it is forgotten.
     pub(crate) fn set(&mut self, key: Key, tags: RadioTags) {
-        if self.of.get(&key) == Some(&tags) {
+        let known = self.anchors.get(&TaggedAnchor::key(key)).map_or(&[][..], |it| &it.tags);
+        if *known == *tags {
             return;
         }
         let posting = |tag: &u64| (*tag, key.0.to_be_bytes());
-        for old in &self.of.remove(&key).unwrap_or_default() {
-            self.postings.remove(&posting(old));
+        known.iter().for_each(|tag| self.postings.remove(&posting(tag)));
+        for tag in &tags {
+            self.postings.insert(&posting(tag));
         }
-        if !tags.is_empty() {
-            for tag in &tags {
-                self.postings.insert(&posting(tag));
-            }
-            self.of.insert(key, tags);
+        let anchor = TaggedAnchor { key, tags };
+        if anchor.tags.is_empty() {
+            self.anchors.remove(&anchor);
+        } else {
+            self.anchors.insert(&anchor);
         }
     }
 
     /// The hash of the creator of an anchor that has links.
     pub(crate) fn creator_of(&self, key: Key) -> Option<u64> {
-        self.of.get(&key)?.last().copied()
+        self.anchors.get(&TaggedAnchor::key(key))?.tags.last().copied()
     }
 
     /// The first keys of a range that have a tag, ascending.
