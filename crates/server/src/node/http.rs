@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use anchorhold_consensus::MapRepair;
-use anchorhold_consensus::{Duplicates, ElectionCause, NodeLiveness, Trouble};
+use anchorhold_consensus::{Duplicates, ElectionCause, NodeLiveness, Replica, Trouble};
 use anchorhold_model::{NodeId, ShardDescriptor};
 use axum::Router;
 use axum::extract::State;
@@ -149,7 +149,7 @@ impl Core {
             shard.voters().any(|voter| self.host.is_silent(voter.node_id))
                 && QuorumLoss::of_shard(&self.host, shard).shards.is_empty()
         };
-        let leaderless = replicas.iter().filter(|replica| replica.leader().is_none());
+        let leaderless = replicas.iter().filter(|it| it.leader().is_none() && !self.is_stray(it));
         let leaderless =
             leaderless.filter(|it| !may_be_led_unheard(&it.state().descriptor)).count();
         if 0 < leaderless {
@@ -163,6 +163,14 @@ impl Core {
             ));
         }
         (!self.indexes.ready()).then(|| "position indexes are being built".to_owned())
+    }
+
+    /// Whether a replica is empty and its shard does not name it, as after a cancelled move. No leader
+    /// ever reaches it, and it stays until the shard's members change.
+    fn is_stray(&self, replica: &Replica) -> bool {
+        let is_unnamed = |shard: &ShardDescriptor| shard.replica(replica.replica_id()).is_none();
+        !replica.has_begun()
+            && self.catalog().shards.get(&replica.shard_id()).is_some_and(is_unnamed)
     }
 
     /// In how many shards an earlier node with this one's address still votes. A ready replacement lets
@@ -196,7 +204,9 @@ impl Core {
             leader.matched.iter().map(move |(_, matched)| last.saturating_sub(matched.unwrap_or(0)))
         });
         let lag = lags.max().unwrap_or(0);
-        let leaderless = report.replicas.values().filter(|replica| replica.leader.is_none());
+        let is_stray = |shard| self.host.replica(shard).is_some_and(|it| self.is_stray(&it));
+        let leaderless =
+            report.replicas.values().filter(|it| it.leader.is_none() && !is_stray(it.shard));
         let log = self.log.stats();
         let anchors: u64 = report.replicas.values().map(|replica| replica.anchors).sum();
         gauge!(name::RPC_OPEN)

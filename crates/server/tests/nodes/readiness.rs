@@ -5,16 +5,22 @@ use std::path::Path;
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
+use anchorhold_consensus::FORMAT_10;
+use anchorhold_model::ReplicaId;
+use anchorhold_proto::peer_v1::peer_client::PeerClient;
+use anchorhold_proto::peer_v1::{CallRequest, PeerHello, ProtocolRange};
 use anchorhold_proto::v1;
 use anchorhold_server::node::{Node, NodeSeams, OpenStores};
 use anchorhold_server::{DiskConfig, NodeConfig, NodeError, Stores};
 use anchorhold_storage::fs::FileSystem;
+use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tonic::transport::Endpoint;
 use tower::ServiceExt as _;
 
 use crate::cluster::{Cluster, Running, config, eventually, geo};
+use crate::splitting::core;
 
 /// Stores that open only when the test has come to the barrier.
 struct HeldStores(Arc<dyn OpenStores>, Arc<Barrier>);
@@ -121,4 +127,43 @@ async fn the_client_port_tells_the_readiness_and_the_peer_port_does_not() {
     eventually("it is ready", is_ready).await;
     assert_eq!(readyz_status(addresses.peer).await, 404);
     cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_replica_that_a_cancelled_move_has_left_keeps_no_node_unready() {
+    let mut cluster = Cluster::start(3).await;
+    let key = cluster.account("one", 1).await;
+    cluster
+        .anchors(0, &key)
+        .create_anchor(v1::CreateAnchorRequest::from(geo(1.0, 2.0, 0.0)))
+        .await
+        .unwrap();
+    cluster.add(0).await;
+    eventually("it is ready", || async { core(&cluster, 3).unready().is_none().then_some(()) })
+        .await;
+    let (from, to) = (core(&cluster, 0), core(&cluster, 3));
+    let shard = from.catalog().shards.values().next().unwrap().clone();
+    let (shard_id, identity) = (shard.shard_id, from.host.identity());
+    let hello = PeerHello {
+        cluster_id: identity.cluster_id.to_be_bytes().to_vec().into(),
+        cluster_epoch: u32::from(identity.cluster_epoch),
+        node_id: identity.node_id.0,
+        target_node_id: to.place.node.0,
+        protocol: Some(ProtocolRange { min: FORMAT_10, max: FORMAT_10 }),
+        ..PeerHello::default()
+    };
+    // `MemberCall::Create`, which a leader sends before it adds a learner.
+    let content = postcard::to_stdvec(&(0_u32, shard, ReplicaId(1 << 48 | 16))).unwrap().into();
+    let call = CallRequest { hello: hello.encode_to_vec().into(), kind: 5, content };
+    let address = cluster.nodes[3].as_ref().unwrap().addresses().peer;
+    let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await;
+    PeerClient::new(channel.unwrap()).call(call).await.unwrap();
+    drop((from, to));
+
+    cluster.stop(3).await;
+    cluster.restart(3).await;
+    let core = core(&cluster, 3);
+    eventually("it is ready again", || async { core.unready().is_none().then_some(()) }).await;
+    let stray = core.host.replica(shard_id).unwrap();
+    assert!(stray.leader().is_none() && !stray.has_begun());
 }
