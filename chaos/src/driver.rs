@@ -423,6 +423,15 @@ impl ProcessDriver {
         false
     }
 
+    /// Why a node is not ready: its own answer, or its last words if it has ended.
+    pub async fn unready_reason(&self, name: &str) -> String {
+        let (Ok(node), Ok(Some(_))) = (self.node(name), self.process(name)) else {
+            return self.last_words(name);
+        };
+        let answer = self.http_port(node).wait_until_ready(Duration::ZERO).await;
+        answer.err().unwrap_or_else(|| "it became ready too late".to_owned())
+    }
+
     /// Empties a node's disk. It joins the others as a new one when it is started.
     ///
     /// # Errors

@@ -107,8 +107,9 @@ async fn start_and_resume(
     longest: Duration,
 ) -> anyhow::Result<()> {
     run.driver.start_node(name).await?;
-    let is_ready = run.driver.wait_ready(name, longest).await;
-    ensure!(is_ready, "{name} is not ready after its restart: {}", run.driver.last_words(name));
+    if !run.driver.wait_ready(name, longest).await {
+        bail!("{name} is not ready after its restart: {}", run.driver.unready_reason(name).await);
+    }
     admin(run)?.resume_node(admin_v1::ResumeNodeRequest { node_id }).await?;
     let healthy = Condition::Cluster(Wait::Healthy);
     waits::wait(run, &healthy, longest, run.clock.now_ns()).await.map_err(anyhow::Error::msg)
