@@ -340,6 +340,10 @@ impl Contents {
         for ((id, operation), record) in &changes.operations {
             match record {
                 Some(record) => {
+                    // A ring moves through all of its capacity, so doubling that would double its memory.
+                    if self.operations.len() == self.operations.capacity() {
+                        self.operations.reserve_exact(self.operations.len() / 8 + 4);
+                    }
                     self.operations.push_back(KeptOperation::new(*id, *operation, record.time));
                 }
                 None => {
