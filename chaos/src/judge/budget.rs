@@ -309,9 +309,13 @@ fn unreached(
     let is_over = |looked_ns: u64| story.is_unrecovered() || bound_ms <= ms(looked_ns);
     let is_cut_short = |looked_ns: u64| next_fault_ns(fault, story).is_some() || is_over(looked_ns);
     let during = applied_ns..fault.healed_ns.unwrap_or(u64::MAX);
-    let is_seen = story.samples.iter().any(|(at_ns, it)| it.answered && during.contains(at_ns));
+    // An early sample may not show the loss yet, so only the last one proves that nothing was missing.
+    let last = story.samples.iter().rfind(|(at_ns, _)| during.contains(at_ns));
+    let is_seen = last.is_some_and(|(_, sample)| sample.answered);
     match measure {
-        "rebuilt_ms" if !is_seen => Some("no sample was answered while it was on".to_owned()),
+        "rebuilt_ms" if !is_seen && samples_of_loss(fault, story).is_empty() => {
+            Some("no sample was answered that shows whether replicas were missing".to_owned())
+        }
         "rebuilt_ms" => {
             let missing = samples_of_loss(fault, story).last()?.1.replicas_missing;
             let is_never = rebuilt(fault, story).is_none();
@@ -424,11 +428,14 @@ mod tests {
 
     #[test]
     fn a_fault_without_an_answered_sample_has_no_rebuild() {
-        let mut story = Story::of(&[fault(), sample(2, 0, [8, 8, 0]), sample(7, 0, [8, 8, 8])]);
+        let samples = [2, 4, 7].map(|at_s| sample(at_s, 0, [8, 8, 8]));
+        let mut story = Story::of(&Vec::from_iter([fault()].into_iter().chain(samples)));
         let asked = BTreeMap::from([("rebuilt_ms_max".to_owned(), 20_000.0)]);
         assert!(never_reached(&asked, &story, 3).is_empty());
-        story.samples[0].1.answered = false;
-        assert!(never_reached(&asked, &story, 3)[0].text.contains("no sample was answered"));
+        for unanswered in [1, 0] {
+            story.samples[unanswered].1.answered = false;
+            assert!(never_reached(&asked, &story, 3)[0].text.contains("no sample was answered"));
+        }
     }
 
     #[test]
