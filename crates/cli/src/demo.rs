@@ -231,6 +231,8 @@ async fn start(args: &DemoArgs) -> anyhow::Result<Demo> {
         Some(data_dir) => data_dir.clone(),
         None => std::env::temp_dir().join(format!("anchorhold-demo-{}", std::process::id())),
     };
+    empty::keep_directory(&data_dir)
+        .with_context(|| format!("cannot take over {}", data_dir.display()))?;
     let (cluster, fenced) = launch(args, topology, data_dir).await?;
     if !fenced.is_empty() {
         let problem = format!("a failover has fenced {}", fenced.join(", "));

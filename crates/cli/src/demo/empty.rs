@@ -1,8 +1,8 @@
 //! `demo --empty`: one node with one account, for an app's tests.
 //!
 //! Many run at once, so each has its own ports and temporary directory, and none becomes the demo that
-//! other commands find. It holds a file lock in its directory while it runs. A directory whose lock is
-//! free was left by one that was killed, and the next start removes it.
+//! other commands find. It holds a file lock in its directory while it runs. The next start removes the
+//! directory of one that was killed, unless somebody has copied, renamed or resumed it.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -114,6 +114,17 @@ fn create_directory(parent: &Path) -> io::Result<(TempDir, File)> {
     let lock = File::create(directory.path().join(LOCK_FILE))?;
     lock.lock()?;
     Ok((directory, lock))
+}
+
+/// Keeps every later `demo --empty` from removing a directory that another demo resumes.
+///
+/// # Errors
+/// If its lock file cannot be removed.
+pub(super) fn keep_directory(directory: &Path) -> io::Result<()> {
+    let Ok(directory) = directory.canonicalize() else { return Ok(()) };
+    let name = directory.file_name().unwrap_or_default().to_string_lossy();
+    let lock = directory.join(LOCK_FILE);
+    if name.starts_with(DIRECTORY_PREFIX) && lock.exists() { fs::remove_file(lock) } else { Ok(()) }
 }
 
 /// Removes what this user's killed demos have left. What cannot be removed is no reason not to start.

@@ -182,8 +182,19 @@ async fn the_next_start_keeps_the_data_of_a_killed_one_that_was_renamed_or_resum
     std::fs::rename(&saved, original).unwrap();
     // As a demo with --data-dir leaves it.
     let cleared = StateFile::of(original).update(|state| Ok(state.owner.take()));
-    cleared.unwrap();
+    let dead_owner = cleared.unwrap();
     assert!(survives_a_start(), "the resumed directory is gone");
+
+    // One that was killed leaves its process as the owner.
+    let mut resume = Command::new(anchorhold().unwrap());
+    resume.args(["demo", "--set=no_such_setting=1", "--data-dir", &ready.data_dir]);
+    assert!(!Started::new(&mut resume, home.path()).0.wait().unwrap().success());
+    let restored = StateFile::of(original).update(|state| {
+        state.owner = dead_owner;
+        Ok(())
+    });
+    restored.unwrap();
+    assert!(survives_a_start(), "the directory of a resumed demo that was killed is gone");
 }
 
 #[test]
