@@ -253,11 +253,10 @@ class MongoDb:
     number_key = "number"
 
     def __init__(self, started: contextlib.ExitStack, rows: Path) -> None:
-        self.servers, self.rows = MongoReplicaSet(started), rows
-
-    def load(self) -> None:
-        with self.rows.open() as source:
-            documents = (
+        self.servers = MongoReplicaSet(started)
+        # Converted before the load is timed, as the rows of the other stores are.
+        with rows.open() as source:
+            self.documents = [
                 {
                     "number": int(number),
                     "place": geojson_point(float(latitude), float(longitude)),
@@ -265,9 +264,13 @@ class MongoDb:
                     "surveyor": surveyor,
                 }
                 for number, latitude, longitude, height, surveyor in read_rows(source)
-            )
-            while batch := list(itertools.islice(documents, MONGODB_BATCH)):
-                self.servers.anchors.insert_many(batch, ordered=False)
+            ]
+
+    def load(self) -> None:
+        for start in range(0, len(self.documents), MONGODB_BATCH):
+            batch = self.documents[start : start + MONGODB_BATCH]
+            self.servers.anchors.insert_many(batch, ordered=False)
+        self.documents.clear()
         self.servers.index_places()
 
     def prepare_searches(self) -> str:

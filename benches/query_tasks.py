@@ -355,7 +355,7 @@ def counts(notes: list[Note]) -> list[Task]:
             f"select concat_ws('/', {TILE_ZOOM}, x, y), count from {tiles}",
         ),
         task(
-            "count by site",
+            "count by site again",
             {"group_by": "properties.site"},
             Counter(it.properties["site"] for it in notes),
             "select properties->>'site', count(*) from notes group by 1",
