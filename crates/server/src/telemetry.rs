@@ -427,7 +427,10 @@ fn describe_raft() {
     gauge!(name::QUIESCED, "Replicas whose shard has a leader and has had no request lately");
     gauge!(name::FENCED, "Replicas that may not vote because the disk lost part of their log");
     gauge!(name::LEADERS, "Replicas on this node that lead");
-    gauge!(name::LEADERLESS, "Replicas on this node that know no leader");
+    gauge!(
+        name::LEADERLESS,
+        "Replicas on this node that know no leader, except empty ones that are no members"
+    );
     counter!(name::ELECTIONS_TOTAL, "Elections that replicas on this node have started");
     gauge!(name::WITHOUT_QUORUM, "Shards of which this node hears no majority of the voters");
     gauge!(name::LAG_MAX, "Log entries that the slowest follower of a leader here is behind");
