@@ -117,9 +117,10 @@ impl SummaryView {
         let Summaries { public, restricted } = &mut self.summaries;
         for tree in self.lists.is_none().then_some(restricted).into_iter().chain([public]) {
             let cells = prefilter.cells(&|term| tree.postings.cells(account, term, cells_max));
-            tree.narrowed = cells
-                .zip(tree.postings.cells(account, rebuild::EVERY_TERM, cells_max))
-                .map(|both| cell_postings::keys_of(account, &[both.0, both.1].concat()));
+            tree.narrowed = cells.and_then(|cells| {
+                let unknown = tree.postings.cells(account, rebuild::EVERY_TERM, cells_max)?;
+                Some(cell_postings::keys_of(account, &[cells, unknown].concat()))
+            });
         }
         self
     }

@@ -15,6 +15,8 @@ pub(crate) type Node = sorted_set::Node<Summary, Arc<Totals>>;
 
 pub(crate) struct Totals {
     pub(crate) times: TimeBounds,
+    /// Of a branch only: the times of each child, so that an order ranks them without following pointers.
+    pub(crate) child_times: Box<[TimeBounds]>,
     pub(crate) bounds: FixedBounds,
     /// Of a leaf only: the sums of its anchors' x and y.
     pub(crate) sums: [u64; 2],
@@ -65,6 +67,7 @@ impl Totals {
             }
             Arc::new(Self {
                 times,
+                child_times: node.children.iter().map(|child| Self::of(child).times).collect(),
                 bounds,
                 sums,
                 zoom_max: differing.leading_zeros(),

@@ -17,6 +17,8 @@ use crate::totals::{TimeBounds, Totals};
 
 /// Nodes whose totals a short search may have to compute, at most.
 const UNCACHED_NODES_MAX: usize = 64;
+/// About the children of the branches above the first few leaves.
+const SPANS_GUESS: usize = 128;
 
 pub(crate) struct ByTime<'a> {
     /// Ascending and disjoint.
@@ -56,12 +58,15 @@ impl<'a> ByTime<'a> {
         prefilter: &'a Prefilter,
         (order, after): (Order, Option<SortKey>),
     ) -> Self {
-        let (heap, spans) = Default::default();
+        let (heap, spans) =
+            (BinaryHeap::with_capacity(SPANS_GUESS), Vec::with_capacity(SPANS_GUESS));
         let mut by_time = Self { ranges, prefilter, order, after, queue, heap, spans };
         if let Some(SummaryView { summaries, lists }) = view {
             let restricted = lists.is_none().then_some(&summaries.restricted);
             for tree in restricted.into_iter().chain([&summaries.public]) {
-                Span::root(tree).into_iter().for_each(|root| by_time.push(tree, root));
+                if let Some(root) = Span::root(tree) {
+                    by_time.push(tree, root, Totals::of(root.node).times);
+                }
             }
         }
         by_time
@@ -84,7 +89,10 @@ impl<'a> ByTime<'a> {
                 }
                 self.queue.add_by_time(&found, self.order, self.after);
             }
-            span.children(span.keys.start).for_each(|child| self.push(tree, child));
+            let times = &Totals::of(span.node).child_times;
+            for (child, times) in span.children(span.keys.start).zip(times) {
+                self.push(tree, child, *times);
+            }
             if deadline.has_passed() {
                 return Err(NoAnswer::OutOfTime);
             }
@@ -92,11 +100,10 @@ impl<'a> ByTime<'a> {
         Ok(self.queue.pop())
     }
 
-    fn push(&mut self, tree: &'a Tree, span: Span<'a>) {
+    fn push(&mut self, tree: &'a Tree, span: Span<'a>, TimeBounds { create, update }: TimeBounds) {
         if !span.overlaps_any(self.ranges) || !tree.may_pass_below(&span, self.prefilter) {
             return;
         }
-        let TimeBounds { create, update } = Totals::of(span.node).times;
         let [one, other] = [0, 1].map(|end| self.order.rank(create[end], update[end]));
         if self.after.is_none_or(|after| after.rank <= one.max(other)) {
             let best = SortKey { rank: one.min(other), key: span.keys.start };

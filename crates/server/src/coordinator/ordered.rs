@@ -71,7 +71,7 @@ pub(crate) async fn page(
 /// How many anchors each shard is asked for at first: twice its share, which few shards exceed if all are
 /// alike. One more tells whether it has more.
 fn first_limit(page_size: usize, shards: usize) -> usize {
-    (2 * (page_size / shards.max(1))).max(1).min(page_size) + 1
+    (2 * page_size / shards.max(1)).max(1).min(page_size) + 1
 }
 
 impl Search<'_> {
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn shards_are_asked_for_twice_their_share_and_never_for_more_than_a_page() {
         let limits = [0, 1, 2, 3, 12, 500].map(|shards| first_limit(20, shards));
-        assert_eq!(limits, [21, 21, 21, 13, 3, 2]);
+        assert_eq!(limits, [21, 21, 21, 14, 4, 2]);
         assert_eq!([first_limit(1, 12), first_limit(1_000, 12)], [2, 167]);
     }
 }
