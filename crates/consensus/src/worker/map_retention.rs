@@ -64,8 +64,12 @@ impl<'a> MapRetention<'a> {
         }
         // A replica that has lost a part of its log does not know its latest maps.
         let is_fenced = || host.replicas().iter().any(|replica| replica.fence().is_some());
+        // The log is asked first: its doubt ends only after it has noted which replicas it lacks.
         let is_incomplete = kept.has_orphans()
-            && (self.has_unopened_replica() || is_fenced() || self.lacks_a_voter(&catalog));
+            && (host.parts().seams.log.unknown_groups_may_be_lost()
+                || self.has_unopened_replica()
+                || is_fenced()
+                || self.lacks_a_voter(&catalog));
         if is_incomplete {
             kept.keep_orphans(now);
         }

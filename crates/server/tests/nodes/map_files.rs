@@ -215,6 +215,31 @@ async fn a_voter_that_has_only_its_maps_left_keeps_them_until_it_is_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_yet_to_learn_which_replicas_its_log_has_lost_removes_no_map() {
+    let mut cluster = Cluster::start(3).await;
+    let key = cluster.account("app", 1).await;
+    store(&cluster, &key, 1, MAP_BYTES).await;
+    purge_logs(&cluster, 1).await;
+    cluster.stop_all().await;
+    // The map of a lost replica, and the note that a log leaves until a quorum has named its replicas.
+    let named = map_files(&cluster, 2).into_keys().next().unwrap();
+    let mut orphan = named.to_str().unwrap().to_owned();
+    let other_digit = if orphan.pop() == Some('0') { '1' } else { '0' };
+    orphan.push(other_digit);
+    fs::copy(named, orphan).unwrap();
+    fs::write(cluster.dir(2).join("log/doubt"), "").unwrap();
+    cluster.restart(2).await;
+    eventually("the node has the catalog", || async {
+        (core(&cluster, 2).catalog().shards.len() == 1).then_some(())
+    })
+    .await;
+    MapRetention(&core(&cluster, 2).host).expire();
+    collect_garbage(&cluster, 2).await;
+    assert_eq!(map_files(&cluster, 2).len(), 2);
+    cluster.stop(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: waits until a former member asks about its maps"]
 async fn a_returning_node_gives_back_the_last_copy_of_a_map_and_purges_the_deleted_ones() {
     let mut cluster = Cluster::start_with(3, impatient).await;
