@@ -574,7 +574,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder::begin(&self.shared).unwrap_or_else(|| SnapshotBuilder::busy(&self.shared))
+        SnapshotBuilder::demanded(&self.shared)
     }
 
     async fn install_snapshot(

@@ -190,12 +190,15 @@ async fn a_snapshot_that_is_loaded_while_another_is_built_takes_its_place() {
 
 #[tokio::test]
 async fn a_log_purged_beyond_the_snapshot_gets_a_new_one_unless_a_split_child_needs_the_old_one() {
-    for (is_parent, expected) in [(false, 8), (true, 7)] {
+    for (is_parent, has_snapshot, expected) in [(false, true, 8), (true, true, 7), (true, false, 8)]
+    {
         let builder = Builder { on_disk: false, durable_end: 100 };
         let (_dir, mut log, mut machine) = builder.build().await.unwrap();
         let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
         machine.apply_entry(entry(7)).await.unwrap();
-        machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        if has_snapshot {
+            machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        }
         machine.apply_entry(entry(8)).await.unwrap();
         if is_parent {
             let child = ShardDescriptor::found(ShardId(6), KeyRange::FULL, ClassId(1), &[]);

@@ -7,7 +7,8 @@
 //!
 //! Until it is settled a newborn's beginning lies in its parent's snapshot file and log. Invariants:
 //! a parent of newborns makes no snapshot, takes none in and is not destroyed; an existing log of
-//! the child wins over the one that it would begin with.
+//! the child wins over the one that it would begin with. A parent that has no snapshot and has lost its log
+//! does make one, because it could not start otherwise.
 //!
 //! Not here: what a split changes (`model`), when files are made (`crate::worker`).
 

@@ -201,10 +201,23 @@ pub(crate) struct SnapshotBuilder {
 impl SnapshotBuilder {
     /// Starts a cut at the applied position; `None` while another one is being copied.
     pub(crate) fn begin(shared: &Arc<MachineShared>) -> Option<Self> {
+        Self::begin_cut(shared, true)
+    }
+
+    /// The builder that Raft demands at a start that finds the log purged beyond the snapshot. If it cannot
+    /// build, it gives the latest snapshot.
+    pub(crate) fn demanded(shared: &Arc<MachineShared>) -> Self {
+        // Without a snapshot and without the log, a parent has nothing left that its newborns could use.
+        let spares_newborns = !matches!(current(shared), Ok(None));
+        Self::begin_cut(shared, spares_newborns)
+            .unwrap_or_else(|| Self { shared: shared.clone(), cut: None })
+    }
+
+    fn begin_cut(shared: &Arc<MachineShared>, spares_newborns: bool) -> Option<Self> {
         let mut cut = shared.cut.lock();
         // A newborn's beginning lies in this replica's file and log as they are.
         let stops = *shared.stopping.borrow();
-        if cut.is_some() || stops || shared.births.is_parent(shared.shard_id) {
+        if cut.is_some() || stops || spares_newborns && shared.births.is_parent(shared.shard_id) {
             // Whoever has asked for it waits for its end.
             shared.builds.send_modify(|_| {});
             return None;
@@ -213,11 +226,6 @@ impl SnapshotBuilder {
         let new = cut.insert(Cut::new(shared.shard_id, header, shared.maps.store.pins()));
         shared.builds.send_modify(|builds| *builds += 1);
         Some(Self { shared: shared.clone(), cut: Some(new.mark.clone()) })
-    }
-
-    /// A builder that builds nothing and gives the latest snapshot.
-    pub(crate) fn busy(shared: &Arc<MachineShared>) -> Self {
-        Self { shared: shared.clone(), cut: None }
     }
 }
 
