@@ -81,7 +81,7 @@ pub use seams::{FormatStore, StoredFormat};
 pub use state_machine::digest::{DigestError, ReplicaDigest};
 pub use state_machine::kept_maps::KeptMaps;
 pub use state_machine::maps::DamagedMap;
-pub use state_machine::pending_splits::is_newborns_log;
+pub use state_machine::pending_splits::can_be_born_again;
 pub use transport::timeout::PeerTimeout;
 pub use worker::file_check::FileCheck;
 pub use worker::log_compaction::LogPurge;

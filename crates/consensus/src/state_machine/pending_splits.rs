@@ -19,9 +19,9 @@ use std::sync::Arc;
 use anchorhold_model::row::Row;
 use anchorhold_model::stored::Stored;
 use anchorhold_model::{Epoch, ShardDescriptor, ShardId, ShardState};
-use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile, SnapshotHeader};
+use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile, SnapshotHeader, SnapshotStore};
 use anchorhold_storage::{
-    GroupId, GroupLog, HardState, LogPosition, LogStore, LogWrite, StateError, StateStore,
+    GroupId, HardState, LogPosition, LogStore, LogWrite, StateError, StateStore,
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ use tokio::sync::Notify;
 use crate::format::damaged;
 use crate::format::header::{Header, membership_of};
 use crate::format::keys;
-use crate::format::replica_record::Birthplace;
+use crate::format::replica_record::{Birthplace, Card};
 use crate::format::types::{Snapshot, SnapshotMeta, Vote};
 use crate::format::wire::{self, WireLogId, WireStoredMembership};
 use crate::log::write::{finish, submit};
@@ -98,10 +98,20 @@ impl Birth {
     }
 }
 
-/// Whether a group's log is as a newborn's: without a snapshot file of its own, its parent's file and log
-/// bring it about again.
-pub fn is_newborns_log(log: &GroupLog) -> bool {
-    log.purged == Some(LogPosition { term: FIRST.0, index: FIRST.1 })
+/// Whether a group without a snapshot file is a newborn that its parent's file and log bring about again.
+pub fn can_be_born_again(snapshots: &SnapshotStore, log: &dyn LogStore, group: GroupId) -> bool {
+    let first = Some(LogPosition { term: FIRST.0, index: FIRST.1 });
+    let has_newborns_log = |group| log.group(group).is_some_and(|held| held.purged == first);
+    let precedes_split = |place: Birthplace| {
+        let parent = GroupId { shard: place.parent, ..group };
+        snapshots.latest(parent).is_ok_and(|file| match file {
+            Some(file) => file.header.position.is_none_or(|at| at.index < place.index),
+            None => has_newborns_log(parent),
+        })
+    };
+    // A newborn's log is begun just before its record is written.
+    let place = Card::read(snapshots, group).map(|card| card.and_then(|it| it.born_of));
+    has_newborns_log(group) && place.is_ok_and(|place| place.is_none_or(precedes_split))
 }
 
 /// Whether a snapshot is a newborn's handle, which nothing can be read from.
@@ -261,4 +271,33 @@ pub(crate) async fn begin_log(log: &Arc<dyn LogStore>, birth: &Birth) -> Result<
         finish(written).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use anchorhold_storage::MemoryLog;
+    use anchorhold_storage::fs::MemoryFs;
+
+    use super::*;
+
+    #[test]
+    fn a_child_is_born_again_only_from_a_file_of_its_parent_that_precedes_the_split() {
+        let [parent, child] = [1, 2].map(|shard| GroupId { shard, incarnation: 1 });
+        let snapshots =
+            SnapshotStore::open(Arc::new(MemoryFs::new()), Path::new("/files")).unwrap();
+        let (log, at) = (MemoryLog::new(), |index| LogPosition { term: FIRST.0, index });
+        log.submit(LogWrite::Purge { group: child, up_to: at(FIRST.1) }, Box::new(Result::unwrap));
+        let born_of = Some(Birthplace { parent: parent.shard, index: 9 });
+        let card = Card { replica_id: 1, made_at: 1, may_found: false, is_gone: false, born_of };
+        card.write(&snapshots, child).unwrap();
+        assert!(!can_be_born_again(&snapshots, &log, child), "its parent is gone");
+        for (index, expected) in [(None, true), (Some(8), true), (Some(9), false)] {
+            let position = index.map(at);
+            let header = SnapshotHeader { format: 1, group: parent, position, meta: Vec::new() };
+            snapshots.create(header).unwrap().finish().unwrap();
+            assert_eq!(can_be_born_again(&snapshots, &log, child), expected, "{index:?}");
+        }
+    }
 }

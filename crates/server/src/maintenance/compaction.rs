@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anchorhold_consensus::{Exit, Reload, is_newborns_log};
+use anchorhold_consensus::{Exit, Reload, can_be_born_again};
 use anchorhold_storage::snapshot::{SnapshotError, SnapshotStore};
 use anchorhold_storage::{
     LeftOut, LogStore, Opened, Release, RenewError, RenewableState, Renewed, SledConfig, SledState,
@@ -546,7 +546,7 @@ fn check_rebuild(snapshots: &SnapshotStore, log: &dyn LogStore) -> Result<(), St
         let follows = match snapshots.latest(group).map_err(unusable)? {
             // A log that had lost what was applied goes on behind that.
             Some(file) => held.purged.map(|at| at.index) <= file.header.position.map(|at| at.index),
-            None => held.purged.is_none() || is_newborns_log(&held),
+            None => held.purged.is_none() || can_be_born_again(snapshots, log, group),
         };
         if held.lost.is_some() || !follows {
             return Err(format!("the log of {group:?} has lost entries"));

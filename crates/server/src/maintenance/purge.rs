@@ -116,7 +116,7 @@ impl Purge {
         self.wait_for_removal(&stale_copies).await?;
         // Last, so that a map which is still in use keeps no other deleted data.
         let removed = tokio::time::timeout(MAPS_TIMEOUT, maps.finish(&self.core.host)).await;
-        let in_use = "a backup, a transfer or a damaged replica keeps deleted feature maps";
+        let in_use = "a backup, a transfer or a damaged or lost replica keeps deleted feature maps";
         removed.map_err(|_| PurgeError::Other(in_use.to_owned()))?.map_err(failed)?;
         replayed?;
         let (path, mut stored) = (self.data_dir.join(FILE), Ok(()));
