@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use anchorhold_consensus::NodeLiveness;
+use anchorhold_consensus::{NodeLiveness, Trouble};
 use anchorhold_model::{FeatureMap, Write};
 
+use super::lost_disk::set_clock;
 use super::{Run, replicas};
 use crate::faults::{Change, GrayFault};
 use crate::invariants::{liveness, old_routes};
@@ -111,6 +112,10 @@ impl Run {
     pub(super) fn check_healthy(&self) -> Result<(), String> {
         for (number, core) in self.cores() {
             let troubles = core.host.fitness_report().troubles;
+            // Drift does not heal by itself. A node whose clock is right stays unhealthy, and fails.
+            if troubles.contains(&Trouble::ClockOff) {
+                set_clock(&self.world, number);
+            }
             if !troubles.is_empty() {
                 return Err(format!("n{} has {troubles:?}", number + 1));
             }
