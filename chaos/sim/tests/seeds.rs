@@ -100,6 +100,12 @@ fn a_node_between_two_starved_ones_gets_its_removed_replica_back() {
     survive(8621..8622);
 }
 
+#[test]
+#[ignore = "long: runs until the clocks have drifted apart"]
+fn a_node_whose_clock_has_drifted_is_healthy_once_it_is_set() {
+    survive(5009..5010);
+}
+
 /// Exact only where tokio's own random numbers are seeded.
 #[test]
 #[cfg_attr(target_os = "linux", ignore = "slow: simulates each cluster twice")]
