@@ -14,6 +14,7 @@ use crate::{optimize, releases};
 
 pub(crate) const USAGE: &str = "usage: cargo xtask release-check [OPTION...] [PART...]
 
+  image      build the image, and run three containers of it; needs root, and installs podman
   figures    the benchmarks; benches/README.md says what they need. Leave the machine idle
   scenarios  one round of every fault scenario. Leave the machine idle
   soak       two and a half hours of random faults; a release build leaves out disks and clocks
@@ -22,13 +23,15 @@ pub(crate) const USAGE: &str = "usage: cargo xtask release-check [OPTION...] [PA
   --seed N             the seed of the scenarios; without it, a random one
   --only TEXT          run only the steps whose names contain TEXT; may be repeated
   --skip TEXT          leave out the steps whose names contain TEXT; may be repeated
-  --binary FILE        use this binary as it is, instead of that of `cargo xtask optimize`
+  --binary FILE        use this binary as it is, instead of the image's or that of `cargo xtask optimize`
   --chaos-binary FILE  use this binary instead of building with `--profile chaos`
 
 Without a part, all run. A step's name follows `==>` in the output. The part `long` always builds
 its own binaries.";
 
-const PARTS: [&str; 4] = ["figures", "scenarios", "soak", "long"];
+const PARTS: [&str; 5] = ["image", "figures", "scenarios", "soak", "long"];
+/// The shipped binary as the step `image` has built it.
+const OF_IMAGE: &str = "target/image/anchorhold";
 /// For the scenarios that the shipped binary cannot run.
 const WITH_HOOKS: &str = "target/chaos/anchorhold";
 const SOAK_MINUTES: &str = "150";
@@ -159,6 +162,10 @@ impl Options {
         is_named && !self.skips(step)
     }
 
+    fn builds_image(&self) -> bool {
+        self.includes("image") && self.selects("image")
+    }
+
     /// The commands that take `BINARY`, and the tests of growth, make their own data.
     fn needs_inputs(&self) -> bool {
         let reads_inputs = |line: &&str| {
@@ -191,7 +198,9 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
         bail!("the figures need {name}: see docs/internals/testing.md");
     }
     let report = build(root, options)?;
-    let built = optimize::shipped_binary(root).to_string_lossy().into_owned();
+    let built =
+        if options.builds_image() { root.join(OF_IMAGE) } else { optimize::shipped_binary(root) };
+    let built = built.to_string_lossy().into_owned();
     let runs = Runs {
         root,
         directory: format!("target/release-check/{}", options.seed),
@@ -199,7 +208,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<Report> {
         release: options.binary.as_deref().unwrap_or(&built),
         with_hooks: options.chaos_binary.as_deref().unwrap_or(WITH_HOOKS),
     };
-    let mut steps = Steps { options, report, has_run: false };
+    let mut steps = Steps { options, report, has_run: options.builds_image() };
     if options.includes("figures") {
         for line in options.builds() {
             steps.report.run(line, || cargo_for_release(root, &Vec::from_iter(line.split(' '))));
@@ -250,7 +259,10 @@ impl Steps<'_> {
 fn build(root: &Path, options: &Options) -> anyhow::Result<Report> {
     let mut report = Report::default();
     let has_scenarios = options.includes("scenarios");
-    if options.binary.is_none() && (has_scenarios || options.includes("figures")) {
+    if options.builds_image() {
+        report.run("image", || command(root, ".ci/check-image", &[], &[]));
+        ensure!(!report.has_failed(), "the image has failed; `--skip image` checks the rest");
+    } else if options.binary.is_none() && (has_scenarios || options.includes("figures")) {
         report = optimize::run(root, &optimize::Options::default());
         ensure!(!report.has_failed(), "there is no binary to check");
     }
@@ -384,9 +396,14 @@ mod tests {
 
     #[test]
     fn all_parts_run_unless_some_are_named() {
-        assert_eq!(PARTS.map(|part| parse("").unwrap().includes(part)), [true; 4]);
+        assert_eq!(PARTS.map(|part| parse("").unwrap().includes(part)), [true; 5]);
         let named = parse("soak --seed 7").unwrap();
         assert_eq!((named.seed, named.includes("soak"), named.includes("long")), (7, true, false));
+        let lines = ["", "image", "soak", "--skip image", "--only zone"];
+        assert_eq!(
+            lines.map(|it| parse(it).unwrap().builds_image()),
+            [true, true, false, false, false]
+        );
         assert!(parse("soke").is_err() && parse("--seed soon").is_err());
     }
 
