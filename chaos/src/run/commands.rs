@@ -54,6 +54,7 @@ pub(super) struct Commands {
     aliases: Option<AliasAccount>,
     flood_account: Option<FloodAccount>,
     erasure_account: Option<Client>,
+    upsert_api_key: Option<String>,
     accepted_loss: Option<AcceptedLoss>,
 }
 
@@ -72,6 +73,7 @@ impl Commands {
             aliases: None,
             flood_account: None,
             erasure_account: None,
+            upsert_api_key: None,
             accepted_loss: None,
         }
     }
@@ -137,7 +139,7 @@ impl Commands {
             CommandKind::Flood { writers, batch, for_s } => {
                 self.flood(writers, batch, for_s).await?
             }
-            CommandKind::Upsert { for_s } => upserts::run(run, for_s, rng).await?,
+            CommandKind::Upsert { for_s } => self.upsert(for_s).await?,
             CommandKind::CheckFenced {} => old_nodes::check_fenced(run, lost()?).await?,
             CommandKind::Salvage {} => old_nodes::salvage(run, lost()?).await?,
             CommandKind::Rejoin {} => old_nodes::rejoin(run, lost()?).await?,
@@ -184,6 +186,16 @@ impl Commands {
             None => new_account(&self.run, region, &mut self.rng).await?.0,
         };
         erasure::run(self.erasure_account.insert(owner), &mut self.rng, longest).await
+    }
+
+    /// All rounds share one account, so that the shards of a long run level off.
+    async fn upsert(&mut self, for_s: u16) -> anyhow::Result<()> {
+        let (run, rng) = (&*self.run, &mut self.rng);
+        let api_key = match self.upsert_api_key.take() {
+            Some(api_key) => api_key,
+            None => make_account(&admin(run)?, "upserts", upserts::SHARDS, None, rng).await?.1,
+        };
+        upserts::run(run, self.upsert_api_key.insert(api_key), for_s, rng).await
     }
 
     async fn check_aliases(&mut self) -> anyhow::Result<()> {

@@ -294,6 +294,7 @@ fn the_soak_has_erasures_and_links_that_half_work_also_without_hooks() {
     assert_eq!(soak.leave_out_hooks(), ["disks-and-clocks"]);
     assert!(!soak.needs_hooks());
     assert!(soak.commands().any(|kind| matches!(kind, CommandKind::EraseUser { .. })));
+    assert!(soak.commands().any(|kind| matches!(kind, CommandKind::Upsert { .. })));
     let (spared, mut drawn) = (soak.spared_node().unwrap(), Vec::new());
     for phase in &soak.phases {
         drawn.extend((0..40).flat_map(|round| soak.faults(phase, round, 1)));

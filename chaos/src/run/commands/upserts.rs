@@ -13,16 +13,15 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
 
-use super::{CALL_DEADLINE, admin, note};
+use super::{CALL_DEADLINE, note};
 use crate::checker::upserts::{self, ABSENT, AliasCall, upserted};
 use crate::checker::wgl::{Effect, Step, Verdict};
 use crate::events::{RegionEvent, UpsertCheck};
 use crate::history::value_of;
 use crate::run::Run;
-use crate::workload::make_account;
 
 const CLIENTS: u64 = 16;
-const SHARDS: u32 = 4;
+pub(super) const SHARDS: u32 = 4;
 /// Calls for one upsert until it counts as unknown. Each unknown one doubles the checker's search.
 const TRIES_MAX: usize = 3;
 
@@ -35,18 +34,23 @@ struct Caller<'a> {
     faults: Vec<String>,
 }
 
-pub(super) async fn run(run: &Run, for_s: u16, rng: &mut StdRng) -> anyhow::Result<()> {
-    let (_, api_key) = make_account(&admin(run)?, "upserts", SHARDS, None, rng).await?;
+pub(super) async fn run(
+    run: &Run,
+    api_key: &str,
+    for_s: u16,
+    rng: &mut StdRng,
+) -> anyhow::Result<()> {
+    let prefix = format!("asset-{:016x}", rng.random::<u64>());
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
-        let config = run.driver.config_of(&run.driver.members(), &api_key, CALL_DEADLINE);
+        let config = run.driver.config_of(&run.driver.members(), api_key, CALL_DEADLINE);
         clients.push(Client::connect(config).await?);
     }
     let (end, mut check) =
         (Instant::now() + Duration::from_secs(for_s.into()), UpsertCheck::default());
     let mut histories: BTreeMap<String, Vec<AliasCall>> = BTreeMap::new();
     while Instant::now() < end {
-        let alias = format!("asset-{}", histories.len());
+        let alias = format!("{prefix}-{}", histories.len());
         let place = (rng.random_range(-80.0..80.0), rng.random_range(-179.0..179.0));
         // In every other race the anchor is deleted once.
         let deleter = rng.random_range(0..2 * CLIENTS);
