@@ -69,6 +69,12 @@ pub(super) async fn run(
     }
     let start_ns = run.clock.now_ns();
     let mut stored = list(&clients[0]).await?;
+    // So that a long run's data levels off. An anchor that is left does no harm.
+    for alias in stored.keys() {
+        if clients[0].delete_anchor(alias_ref(alias).as_str()).await.is_err() {
+            break;
+        }
+    }
     for (alias, mut calls) in histories {
         let values = stored.remove(&alias).unwrap_or_default();
         if 1 < values.len() {
