@@ -275,15 +275,16 @@ class Network(Phone):
             poses = {"otherPose": placed, "placed": placed @ beside}
             given = {key: numbers(driver, it) for key, it in poses.items()}
             note = driver("note", space=space, other=id, **given)
-            sizes = []
             for shot in arkit_floor.shots("resolve")[::9]:
-                before = proxy.bytes_up + proxy.bytes_down
                 driver("resolver", ids=[id])
-                drawn = pose_of(driver, driver("add", frame=frame(driver, shot))["linked"][note])
-                sizes.append(proxy.bytes_up + proxy.bytes_down - before)
+                seen = frame(driver, shot)
+                drawn = pose_of(driver, driver("add", frame=seen, timeS=0)["linked"][note])
                 self.assertLess(arkit_floor.error(drawn, placed @ beside)[0], 0.03)
-            # At rest, six frames a minute.
-            self.assertLess(6 * max(sizes), 300_000)
+                # A minute at rest. Where small frames are doubted, only some go again large.
+                before = proxy.bytes_up + proxy.bytes_down
+                minute = [driver("add", frame=seen, timeS=time_s) for time_s in range(1, 61)]
+                self.assertEqual(sum(it["wanted"] for it in minute), 6)
+                self.assertLess(proxy.bytes_up + proxy.bytes_down - before, 300_000)
 
         for driver in self.drivers:
             if driver.name in harness.in_tier(self.id(), ONE_OF_EACH):

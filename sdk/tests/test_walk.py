@@ -346,8 +346,7 @@ class RealWalks(Phone):
         place = self.host(self.drivers[0], frames, arkit_floor.placed())
         shots = arkit_floor.shots("resolve")
 
-        def walk(driver):
-            walker = Walker(driver, np.eye(4), 2, ids=[place])
+        def walk(walker):
             for walker.tracking in np.eye(4), JUMP:
                 sent = 0
                 for shot in shots + shots[::-1]:
@@ -356,7 +355,16 @@ class RealWalks(Phone):
                     self.assertEqual(is_right, walker.tracking is not JUMP or sent >= 2)
                 self.assertGreaterEqual(sent, 2)
 
-        self.each(lambda driver: self.assertLess(self.bytes_of(lambda: walk(driver)), 200_000))
+        def case(driver):
+            walker = Walker(driver, np.eye(4), 2, ids=[place])
+            sent = self.bytes_of(lambda: walk(walker))
+            # The boards at the left and the right look alike, so some small frames are doubted.
+            large = walker.widths.count(640)
+            self.assertEqual(walker.widths.count(320), 7)
+            self.assertLessEqual(large, 2)
+            self.assertLess(sent, 130_000 + 55_000 * large)
+
+        self.each(case)
 
     @unittest.skipUnless(IS_LONG, "in the long tier")
     @unittest.skipUnless(WALK, "no real walk: ANCHORHOLD_WALK is not set")
