@@ -277,9 +277,10 @@ class Network(Phone):
             note = driver("note", space=space, other=id, **given)
             for shot in arkit_floor.shots("resolve")[::9]:
                 driver("resolver", ids=[id])
-                seen = frame(driver, shot)
+                seen, before = frame(driver, shot), proxy.bytes_up + proxy.bytes_down
                 drawn = pose_of(driver, driver("add", frame=seen, timeS=0)["linked"][note])
                 self.assertLess(arkit_floor.error(drawn, placed @ beside)[0], 0.03)
+                self.assertLess(proxy.bytes_up + proxy.bytes_down - before, 80_000)
                 # A minute at rest. Where small frames are doubted, only some go again large.
                 before = proxy.bytes_up + proxy.bytes_down
                 minute = [driver("add", frame=seen, timeS=time_s) for time_s in range(1, 61)]
