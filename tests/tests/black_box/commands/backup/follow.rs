@@ -151,16 +151,16 @@ impl Scene {
         client(&self.cluster, &self.account).await.with_deadline(Duration::from_secs(60))
     }
 
-    async fn split(&self) {
-        let shard = shards(&self.admin, &self.account).await.remove(0);
+    async fn split(&self, index: usize) {
+        let shard = shards(&self.admin, &self.account).await.remove(index);
         let (shard_id, version) = (shard.shard_id, shard.epoch.unwrap().version);
         let request = admin_v1::SplitShardRequest { shard_id, version, ..Default::default() };
         until("the split", || self.admin.split_shard(request.clone())).await;
         until_shards(&self.admin, &self.account, 3).await;
     }
 
-    async fn merge(&self) {
-        let shard_id = shards(&self.admin, &self.account).await[2].shard_id;
+    async fn merge(&self, index: usize) {
+        let shard_id = shards(&self.admin, &self.account).await[index].shard_id;
         until("the merge", || self.admin.merge_shard(admin_v1::MergeShardRequest { shard_id }))
             .await;
         until_shards(&self.admin, &self.account, 2).await;
@@ -183,12 +183,14 @@ impl Scene {
         let (mut follow, mut times) = (self.follow(flags), Vec::new());
         self.next_point().await;
         for round in 0..rounds {
+            // The cut moves left and right in turns, so that no shard runs out of anchors.
+            let side = round % 2;
             self.next_point().await;
-            self.split().await;
+            self.split(side).await;
             times.push((self.next_point().await, 3));
             // The writes of this time are in the next increment, which a new process takes.
             drop(follow);
-            self.merge().await;
+            self.merge(2 - side).await;
             follow = self.follow(flags);
             self.next_point().await;
             if kills_nodes {
