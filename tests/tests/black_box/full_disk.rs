@@ -296,6 +296,17 @@ async fn kill_under_load(
     victims
 }
 
+/// A start on a full disk deletes the ballast. If the other program then takes that space too, the next
+/// start waits until some is freed.
+fn return_spent_ballast(cluster: &TestCluster, disks: &SmallDisks, node: usize) {
+    let log = cluster.data_dir().join(format!("{}.log", cluster.nodes()[node].name));
+    if std::fs::read_to_string(log).unwrap().contains("deleted the ballast file") {
+        println!("node {node} gets the space of its ballast back");
+        disks.free(node).unwrap();
+        disks.fill(node, 16 << 20).unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs user namespaces"]
 async fn kills_at_any_moment_while_the_disks_fill_under_load_lose_nothing() {
@@ -323,6 +334,7 @@ async fn kills_at_any_moment_while_the_disks_fill_under_load_lose_nothing() {
                 kill_under_load(&mut cluster, &account, &mut kept, &mut gone, &mut rng).await;
             println!("{left_bytes:?} bytes left: {victims:?} killed, {} kept", kept.ids.len());
             for victim in &victims {
+                return_spent_ballast(&cluster, &disks, *victim);
                 cluster.restart(*victim).unwrap();
             }
             cluster.wait_ready(&victims).await.unwrap();
