@@ -12,7 +12,7 @@ use anchorhold_localization::{FeatureKind, Gravity, LandmarkMap};
 use anchorhold_mapping::Aliked;
 use anchorhold_mapping::numbers::{Random, to_f32};
 use anchorhold_proto::convert::transform_to_wire;
-use anchorhold_tests::cluster::TestCluster;
+use anchorhold_tests::cluster::{TestCluster, reserve_nodes};
 use anchorhold_tests::input::required_path;
 
 use super::{LOUNGE, Tally, Walk, by_id, record};
@@ -100,6 +100,8 @@ async fn send_small(
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_WALK and ANCHORHOLD_REVISIT and Linux"]
 async fn among_256_maps_at_most_three_plays_fewer_are_right_than_by_id() {
+    // Beside clusters under load, building a map can outlast the deadline.
+    let _permit = reserve_nodes(usize::MAX).await;
     let (walk, cluster) = (Walk::read(LOUNGE), start("").await);
     let client = connect(&cluster).await;
     let roads = Vec::from_iter(frames_of("roads").into_iter().step_by(4));
