@@ -82,6 +82,10 @@ impl Calls {
     fn add(&self, due: Instant) -> oneshot::Receiver<()> {
         let (ring, rung) = oneshot::channel();
         let mut waiting = self.waiting.lock();
+        if waiting.is_over {
+            // No thread would ring it or drop it.
+            return rung;
+        }
         let key = (due, waiting.next);
         waiting.next += 1;
         waiting.calls.insert(key, ring);
@@ -141,8 +145,11 @@ mod tests {
     async fn without_its_thread_it_still_ends() {
         let alarms = Alarms::start().unwrap();
         let mut alarm = alarms.alarm();
-        let due = Instant::now() + Duration::from_millis(5);
         drop(alarms);
+        while 1 < Arc::strong_count(&alarm.calls) {
+            std::thread::yield_now();
+        }
+        let due = Instant::now() + Duration::from_millis(5);
         alarm.wait_until(due).await;
         assert!(due <= Instant::now());
     }
