@@ -86,10 +86,12 @@ pub(crate) fn conduct(group: &GroupView) -> Conduct {
             && matched.is_some()
             && group.undrained.contains(node)
     });
+    // A replica that has just won knows no heir yet, and neither does one whose followers lag for a moment.
+    let is_relieved = heir.is_some() || quorum <= roomy && fit().next().is_some();
     let admission = match group.own.disk {
         DiskState::Normal if is_short && 1 + roomy < quorum => Admission::NoData,
         DiskState::Normal => Admission::All,
-        DiskState::AlmostFull | DiskState::Full if heir.is_some() => Admission::Elsewhere,
+        DiskState::AlmostFull | DiskState::Full if is_relieved => Admission::Elsewhere,
         DiskState::AlmostFull | DiskState::Full => Admission::NoData,
     };
     Conduct {
@@ -192,6 +194,18 @@ mod tests {
         let five = [Some(SHORT), Some(SHORT), Some(NORMAL), Some(NORMAL)];
         assert_eq!(admission(NORMAL, &five), Admission::All);
         assert_eq!(admission(NORMAL, &[Some(SHORT); 4]), Admission::NoData);
+    }
+
+    #[test]
+    fn a_new_leader_without_room_does_not_call_the_disks_full_if_a_quorum_has_room() {
+        let admission = |others: [NodeFitness; 2]| {
+            let others = others.into_iter().zip(2..).map(|(one, id)| (NodeId(id), Some(one), None));
+            conduct(&GroupView { own: SHORT, others: others.collect(), ..QUIET }).admission
+        };
+        assert_eq!(admission([NORMAL, NORMAL]), Admission::Elsewhere);
+        assert_eq!(admission([NORMAL, UNFIT]), Admission::Elsewhere);
+        assert_eq!(admission([UNFIT, UNFIT]), Admission::NoData, "nobody will take over");
+        assert_eq!(admission([NORMAL, SHORT]), Admission::NoData);
     }
 
     #[test]
