@@ -756,7 +756,8 @@ impl Replica {
         self.check_stopped().is_err()
     }
 
-    /// Stops the replica. When this comes back it writes nothing to the state any more.
+    /// Stops the replica. When this comes back it writes nothing to the state or the snapshots any more. So it
+    /// waits for a snapshot file that is being synced and verified.
     pub(crate) async fn stop(&self, reason: &str) {
         self.stopped.store(Arc::new(reason.to_owned()));
         self.shared.stopping.send_replace(true);
@@ -769,5 +770,7 @@ impl Replica {
         }
         // What was being copied out of it is not finished.
         *self.shared.cut.lock() = None;
+        // A file that is copied already still gets its name, and would outlast the replica's removal.
+        drop(self.shared.builds.subscribe().wait_for(|builds| *builds == 0).await);
     }
 }

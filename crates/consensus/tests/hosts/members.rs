@@ -1,6 +1,7 @@
 //! Replicas come and go: step by step, again, from wherever it broke off.
 
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use anchorhold_consensus::{ConsensusConfig, MemberChange, MemberError, ReadLevel, Replica};
@@ -9,11 +10,13 @@ use anchorhold_model::{
     AccountNumber, AnchorId, Command, Epoch, FeatureMap, Key, NodeId, OperationId, ReplicaId,
     RequestId, ShardId, Write,
 };
+use anchorhold_storage::fs::FileSystem as _;
 use anchorhold_storage::{GroupId, LogStore as _};
+use parking_lot::Mutex;
 
 use crate::seeding::create_empty;
 use crate::split;
-use crate::support::{PATIENCE, TestCluster, TestNode, eventually, test_config};
+use crate::support::{PATIENCE, SNAPSHOT_DIR, TestCluster, TestNode, eventually, test_config};
 
 const NEW_ID: ReplicaId = ReplicaId(1 << 48 | 16);
 
@@ -264,6 +267,40 @@ async fn a_removed_replica_goes_although_its_disk_is_full() {
     .await;
     let ended = &cluster.nodes[victim].ended.0;
     assert!(!ended.load(std::sync::atomic::Ordering::SeqCst), "the node has ended");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_whose_fsync_outlasts_its_replica_leaves_no_file() {
+    let (cluster, shard) = with_a_shard().await;
+    change(&cluster, shard, &add(&cluster, 3, NEW_ID)).await;
+    let learner = eventually("it is there", || replica(&cluster, 3, shard)).await;
+    cluster.write(shard, 20).await;
+    eventually("it has caught up", || (learner.state().anchors == 21).then_some(())).await;
+    let files = cluster.nodes[3].disk.files().clone();
+    let (disk, dir) = (files.clone(), Path::new(SNAPSHOT_DIR));
+    let (began, syncing) = mpsc::channel();
+    let (finish, finished) = mpsc::channel::<()>();
+    let finished = Mutex::new(Some(finished));
+    // The first call after the write of a small file is its fsync.
+    files.before_each_call(move || {
+        let names = disk.list(dir).unwrap();
+        let is_written = |name: &str| disk.bytes(&dir.join(name)).is_ok_and(|it| !it.is_empty());
+        let name = names.iter().find_map(|it| it.strip_suffix(".tmp").filter(|_| is_written(it)));
+        let first = name.and_then(|name| Some((name, finished.lock().take()?)));
+        if let Some((name, finished)) = first {
+            began.send(name.to_owned()).unwrap();
+            finished.recv().unwrap_err();
+        }
+    });
+    learner.renew_snapshot().await;
+    let name = eventually("the file is being synced", || syncing.try_recv().ok()).await;
+    change(&cluster, shard, &MemberChange::RemoveLearner { node: node(&cluster, 3) }).await;
+    eventually("it is removed", || replica(&cluster, 3, shard).is_none().then_some(())).await;
+    // A removal that does not wait for the file is over by then.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    drop(finish);
+    let is_gone = || files.list(dir).unwrap().iter().all(|it| !it.starts_with(&name));
+    eventually("the file is gone", || is_gone().then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
