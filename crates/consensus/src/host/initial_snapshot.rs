@@ -213,7 +213,6 @@ async fn current_snapshot(
         {
             return Ok(Some(found.snapshot));
         }
-        // openraft ends over a first snapshot that cannot be written.
         if lacks_room { Err("the disk has no room for its snapshot".to_owned()) } else { Ok(None) }
     };
     // The wait for other shards' builds does not count.

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use anchorhold_model::row::Row;
 use anchorhold_model::stored::Stored;
 use anchorhold_model::{Epoch, ShardDescriptor, ShardId, ShardState};
-use anchorhold_storage::snapshot::{SnapshotDigest, SnapshotFile, SnapshotHeader, SnapshotStore};
+use anchorhold_storage::snapshot::{SnapshotFile, SnapshotStore};
 use anchorhold_storage::{
     GroupId, HardState, LogPosition, LogStore, LogWrite, StateError, StateStore,
 };
@@ -34,6 +34,7 @@ use crate::format::replica_record::{Birthplace, Card};
 use crate::format::types::{Snapshot, SnapshotMeta, Vote};
 use crate::format::wire::{self, WireLogId, WireStoredMembership};
 use crate::log::write::{finish, submit};
+use crate::state_machine::snapshot::placeholder_file;
 
 /// Where every child's log begins: a position that no founded group's first entry has, so that a
 /// replica with nothing never looks equal.
@@ -85,15 +86,8 @@ impl Birth {
         let last_membership = self.membership().into_stored().map_err(std::io::Error::other)?;
         let meta =
             SnapshotMeta { last_log_id: Some(wire::from_wire_log_id(FIRST)), last_membership };
-        let header = SnapshotHeader {
-            format: wire::FORMAT_VERSION,
-            group: self.group(),
-            position: Some(LogPosition { term: FIRST.0, index: FIRST.1 }),
-            meta: Vec::new(),
-        };
-        let digest = SnapshotDigest([0; 32]);
-        let path = std::path::PathBuf::new();
-        let snapshot = SnapshotFile { path, header, rows: 0, bytes: 0, digest };
+        let position = LogPosition { term: FIRST.0, index: FIRST.1 };
+        let snapshot = placeholder_file(self.group(), Some(position));
         Ok(Snapshot { meta, snapshot })
     }
 }
@@ -279,6 +273,7 @@ mod tests {
 
     use anchorhold_storage::MemoryLog;
     use anchorhold_storage::fs::MemoryFs;
+    use anchorhold_storage::snapshot::SnapshotHeader;
 
     use super::*;
 

@@ -20,9 +20,9 @@ use anchorhold_model::{KeyRange, ShardDescriptor, ShardId, ShardState};
 use anchorhold_storage::fs::is_no_space;
 use anchorhold_storage::map_store::MapPins;
 use anchorhold_storage::snapshot::{
-    SnapshotError, SnapshotFile, SnapshotHeader, SnapshotRow, SnapshotWriter,
+    SnapshotDigest, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotRow, SnapshotWriter,
 };
-use anchorhold_storage::{Batch, Limit, StateError, StateStore, clear_range};
+use anchorhold_storage::{Batch, GroupId, Limit, LogPosition, StateError, StateStore, clear_range};
 use openraft::RaftSnapshotBuilder;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -196,12 +196,15 @@ pub(crate) struct SnapshotBuilder {
     shared: Arc<MachineShared>,
     /// The cut that it copies; `None`: it refuses to build.
     cut: Option<CutMark>,
+    /// Whether a start waits for it.
+    is_demanded: bool,
 }
 
 impl SnapshotBuilder {
     /// Starts a cut at the applied position; `None` while another one is being copied.
     pub(crate) fn begin(shared: &Arc<MachineShared>) -> Option<Self> {
-        Self::begin_cut(shared, true)
+        let cut = Some(Self::begin_cut(shared, true)?);
+        Some(Self { shared: shared.clone(), cut, is_demanded: false })
     }
 
     /// The builder that Raft demands at a start that finds the log purged beyond the snapshot. If it cannot
@@ -209,11 +212,11 @@ impl SnapshotBuilder {
     pub(crate) fn demanded(shared: &Arc<MachineShared>) -> Self {
         // Without a snapshot and without the log, a parent has nothing left that its newborns could use.
         let spares_newborns = !matches!(current(shared), Ok(None));
-        Self::begin_cut(shared, spares_newborns)
-            .unwrap_or_else(|| Self { shared: shared.clone(), cut: None })
+        let cut = Self::begin_cut(shared, spares_newborns);
+        Self { shared: shared.clone(), cut, is_demanded: true }
     }
 
-    fn begin_cut(shared: &Arc<MachineShared>, spares_newborns: bool) -> Option<Self> {
+    fn begin_cut(shared: &Arc<MachineShared>, spares_newborns: bool) -> Option<CutMark> {
         let mut cut = shared.cut.lock();
         // A newborn's beginning lies in this replica's file and log as they are.
         let stops = *shared.stopping.borrow();
@@ -225,7 +228,18 @@ impl SnapshotBuilder {
         let header = Header::clone(&shared.header.load());
         let new = cut.insert(Cut::new(shared.shard_id, header, shared.maps.store.pins()));
         shared.builds.send_modify(|builds| *builds += 1);
-        Some(Self { shared: shared.clone(), cut: Some(new.mark.clone()) })
+        Some(new.mark.clone())
+    }
+
+    /// What Raft gets instead of a snapshot that has no room. A running replica that has none gives one
+    /// without a position or a file, which Raft ignores. A start cannot go on with that.
+    fn last_snapshot(&self) -> io::Result<Option<Snapshot>> {
+        let found = current(&self.shared)?;
+        if found.is_some() || self.is_demanded {
+            return Ok(found);
+        }
+        let snapshot = placeholder_file(self.shared.group, None);
+        Ok(Some(Snapshot { meta: SnapshotMeta::default(), snapshot }))
     }
 }
 
@@ -256,7 +270,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             Err(error) if is_no_space(&error) => {
                 let shard = self.shared.shard_id.0;
                 tracing::warn!(%error, shard, "no disk space for a snapshot; keeping the last one");
-                current(&self.shared)?.ok_or(error)
+                self.last_snapshot()?.ok_or(error)
             }
             // So it would over this: the file that was loaded is as good as one of what it replaced.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {
@@ -356,6 +370,13 @@ pub(crate) fn current(shared: &MachineShared) -> io::Result<Option<Snapshot>> {
         Some(file) if file.header.position.is_some() => to_snapshot(file).map(Some),
         Some(_) | None => shared.births.of(shared.shard_id).map(|birth| birth.handle()).transpose(),
     }
+}
+
+/// Stands for a file that does not exist, where openraft needs only a snapshot's meta.
+pub(crate) fn placeholder_file(group: GroupId, position: Option<LogPosition>) -> SnapshotFile {
+    let header = SnapshotHeader { format: wire::FORMAT_VERSION, group, position, meta: Vec::new() };
+    let (path, digest) = (std::path::PathBuf::new(), SnapshotDigest([0; 32]));
+    SnapshotFile { path, header, rows: 0, bytes: 0, digest }
 }
 
 /// Replaces the replica's state by a received, verified file.

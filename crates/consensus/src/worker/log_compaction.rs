@@ -26,6 +26,9 @@ const LARGE_ENTRIES_MIN: u64 = 8;
 /// Bytes that a snapshot or a purge must give back where the disk has little room left: what fills it
 /// may be the logs.
 const SCARCE_BYTES: u64 = 1 << 20;
+/// A snapshot of this size may take from the reserve of a full disk, where only it frees deleted maps or
+/// a long log.
+pub(super) const RESERVE_BYTES_MAX: u64 = 16 << 20;
 
 /// Entries that one who follows closely may lack: openraft does not purge what is being sent.
 const ON_THEIR_WAY: u64 = 256;
@@ -51,9 +54,7 @@ pub(crate) async fn keep(host: Host) {
     let mut ages = EntryAges::new((config.snapshot_log_bytes / 2).saturating_mul(3), log);
     tokio::time::sleep(Duration::from_millis(config.checkpoint_interval_ms)).await;
     loop {
-        if !checkpoint(&host).await {
-            return;
-        }
+        let Some(has_checkpoint) = checkpoint(&host).await else { return };
         let mut replicas = host.replicas();
         replicas.push(host.catalog_replica());
         if let Some(reason) = replicas.iter().find_map(|replica| replica.failure()) {
@@ -74,15 +75,20 @@ pub(crate) async fn keep(host: Host) {
         let disk = host.fitness_report().disk;
         // A newborn needs one file, once, and its parent shrinks only after that. Where many are to shrink,
         // the longest does so first: others may grow as fast as they shrink. Without much room on the disk
-        // that goes for all: a newborn's file takes some.
+        // that goes for all: a newborn's file takes some. On a full one the smallest file goes first, because
+        // a larger one may never fit.
         replicas.sort_by_cached_key(|replica| {
             let is_newborn = host.births().of(replica.shard_id()).is_some();
             let is_first = is_newborn && disk == DiskState::Normal;
-            (!is_first, Reverse(log.group_bytes(replica.group())))
+            // The catalog goes last: its size is not known, and its build would take the only place.
+            let size = (replica.shard_id() == ShardId::CATALOG, replica.row_bytes());
+            let size = (disk == DiskState::Full).then_some(size);
+            (!is_first, size, Reverse(log.group_bytes(replica.group())))
         });
         let expired = ages.expire(log);
         let (damaged, bounds) = (log.damaged_groups(), Bounds::now(&config, log));
-        Round { host: &host, disk, damaged, bounds, expired }.shrink_all(replicas).await;
+        let round = Round { host: &host, disk, has_checkpoint, damaged, bounds, expired };
+        round.shrink_all(replicas).await;
     }
 }
 
@@ -142,6 +148,8 @@ impl LogPurge {
 struct Round<'a> {
     host: &'a Host,
     disk: DiskState,
+    /// Whether the state has just been made durable.
+    has_checkpoint: bool,
     damaged: Vec<GroupId>,
     bounds: Bounds,
     /// The index up to which a group's entries are too old to stay.
@@ -154,7 +162,8 @@ impl Round<'_> {
     async fn shrink_all(&self, replicas: Vec<Arc<Replica>>) {
         let config = &self.host.parts().config;
         // A snapshot stands beside the one before it until it is whole. For the catalog's there is room.
-        let builds_max = if self.disk == DiskState::Full { 0 } else { config.snapshot_builds_max };
+        let builds_max = config.snapshot_builds_max;
+        let builds_max = if self.disk == DiskState::Full { builds_max.min(1) } else { builds_max };
         let all = replicas.iter().map(|replica| replica.shared().builds.subscribe());
         let mut builds: FuturesUnordered<_> = all.filter(is_under_way).map(ended).collect();
         let mut waiting = Vec::new();
@@ -205,8 +214,9 @@ impl Round<'_> {
         let (births, shard) = (host.births(), replica.shard_id());
         let is_large = match disk {
             DiskState::Normal => bounds.forced <= log_bytes,
-            DiskState::AlmostFull | DiskState::Full => gives_room(host, replica, log_bytes),
+            DiskState::AlmostFull | DiskState::Full => self.gives_room(replica, log_bytes),
         };
+        let has_place = has_place && (is_large || *disk != DiskState::Full);
         // Neither a paused log nor one on a disk without room gets further entries to wait for.
         let is_stuck =
             replica.is_log_full() || *disk != DiskState::Normal && SCARCE_BYTES <= log_bytes;
@@ -230,6 +240,22 @@ impl Round<'_> {
                 || host.merges().wants_file(shard)
         };
         shrink(host, replica, wish, is_wanted).await
+    }
+
+    /// Whether a snapshot and the purge that follows leave more room on the disk than before, and the
+    /// disk has the room that the new file takes until then.
+    fn gives_room(&self, replica: &Replica, log_bytes: u64) -> bool {
+        let before = self.host.parts().seams.snapshots.latest(replica.group());
+        let before = before.ok().flatten().map_or(0, |file| file.bytes);
+        let taken = replica.row_bytes();
+        // A start loads a file that is ahead of the state, which needs room. The estimate of the rows is 0 for
+        // the catalog, and too low just after maps were deleted.
+        let fits_reserve = self.disk == DiskState::Full
+            && self.has_checkpoint
+            && replica.shard_id() != ShardId::CATALOG
+            && taken.max(before) < RESERVE_BYTES_MAX;
+        (fits_reserve || taken < self.host.fitness().spare_bytes())
+            && taken.saturating_add(SCARCE_BYTES) <= log_bytes.saturating_add(before)
     }
 
     /// Purges the entries that have expired, or that exceed the bytes kept behind the snapshot, unless a
@@ -369,16 +395,6 @@ fn matched_by_all(host: &Host, replica: &Replica) -> u64 {
     indexes.min().unwrap_or(u64::MAX)
 }
 
-/// Whether a snapshot and the purge that follows leave more room on the disk than before, and the
-/// disk has the room that the new file takes until then.
-fn gives_room(host: &Host, replica: &Replica, log_bytes: u64) -> bool {
-    let before = host.parts().seams.snapshots.latest(replica.group());
-    let before = before.ok().flatten().map_or(0, |file| file.bytes);
-    let taken = replica.row_bytes();
-    taken < host.fitness().spare_bytes()
-        && taken.saturating_add(SCARCE_BYTES) <= log_bytes.saturating_add(before)
-}
-
 /// When a replica's log is to be made shorter.
 #[derive(Clone, Copy)]
 struct Wish {
@@ -444,19 +460,19 @@ impl Indexes {
     }
 }
 
-/// Returns whether the node may go on.
-async fn checkpoint(host: &Host) -> bool {
+/// Returns whether the state is durable now, or `None` if the node may not go on.
+async fn checkpoint(host: &Host) -> Option<bool> {
     let (state, exit) = (host.parts().seams.state.clone(), host.parts().seams.exit.clone());
     let (done, result) = tokio::sync::oneshot::channel();
     let work = Box::new(move || drop(done.send(state.checkpoint())));
     host.parts().seams.offload.spawn(work).await;
     match result.await {
+        Ok(Ok(())) => Some(true),
         // A full disk: the log keeps what is not durable in the state, and the next one may succeed.
-        Ok(Ok(()) | Err(StateError::NoSpace)) => true,
+        Ok(Err(StateError::NoSpace)) | Err(_) => Some(false),
         Ok(Err(error)) => {
             exit.exit(&format!("the state cannot be made durable: {error}"));
-            false
+            None
         }
-        Err(_) => true,
     }
 }

@@ -26,7 +26,7 @@ use crate::host::{Host, initial_snapshot};
 use crate::replica::Replica;
 use crate::seams::BoxFuture;
 use crate::state_machine::maps::{ExclusiveMaps, named_by};
-use crate::worker::log_compaction::is_catching_up;
+use crate::worker::log_compaction::{RESERVE_BYTES_MAX, is_catching_up};
 use crate::worker::map_retention::MapRetention;
 
 /// While the disk has room, a scan of the state is followed by a pause that is so many times as long.
@@ -38,8 +38,6 @@ const CONVERSIONS_MAX: usize = 512;
 const CONVERSIONS_PER_CHECKPOINT: usize = 8;
 /// How long the maps of an interrupted transfer wait for the next one. A purge waits twice as long.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(60 * 60);
-/// A snapshot of this size may take from the reserve of a full disk, where only it frees deleted maps.
-const RESERVE_BYTES_MAX: u64 = 16 << 20;
 
 /// The maps that a node had deleted at some moment, and whose files are still there.
 pub struct MapPurge {
@@ -193,8 +191,8 @@ async fn collect(host: &Host, purged: &BTreeSet<MapHash>) -> Result<Collected, S
     Ok(Collected { retained, inline, pause, was_full })
 }
 
-/// Builds the snapshots that splits wait for, which nothing else does on a full disk. Until then a parent's
-/// snapshot keeps its children's maps, and it cannot be removed. Returns whether one was built.
+/// Builds the snapshots that splits wait for, also where a full disk gets no room back for them. Until then a
+/// parent's snapshot keeps its children's maps, and it cannot be removed. Returns whether one was built.
 async fn finish_splits(host: &Host) -> bool {
     let mut has_built = false;
     for replica in host.replicas() {

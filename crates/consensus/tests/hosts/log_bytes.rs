@@ -2,6 +2,8 @@
 //! it takes no more data until it has shrunk. That of all logs together lowers both. And the bound of the
 //! entries of all logs.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anchorhold_consensus::{ConsensusConfig, MemberChange, ProposeError};
@@ -11,6 +13,7 @@ use anchorhold_testing::wait::until;
 use futures::future::join_all;
 
 use crate::fitness::{fill_a_follower, try_write};
+use crate::map_store::full_disk::CrampedState;
 use crate::members::change;
 use crate::support::{
     DurableDisk, HOME, PATIENCE, SMALL_LOG, TestCluster, TestNode, anchor, eventually, test_config,
@@ -188,6 +191,85 @@ async fn a_full_disk_gets_the_room_of_entries_back_that_a_snapshot_holds() {
     // Not even a snapshot finds room now, and none is needed.
     node.host().set_disk_state(DiskState::Full, 0);
     eventually("its log is short", || (log_bytes(node, shard) < SCARCE_BYTES).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_builds_a_snapshot_only_if_it_gives_room_and_the_state_is_durable() {
+    const ITEMS: u64 = SCARCE_BYTES / FILLING_BYTES as u64 + 50;
+    let state = Arc::new(CrampedState::default());
+    let disk = || Some(DurableDisk { other_state: Some(state.clone()), ..DurableDisk::new() });
+    let cluster = TestCluster::start_on(1, no_bounds(), disk).await;
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    for item in 0..ITEMS {
+        create(&cluster, shard, item).await.unwrap();
+    }
+    let host = cluster.nodes[0].host();
+    let replica = host.replica(shard).unwrap();
+    let builds_none = async |why: &str| {
+        host.set_disk_state(DiskState::Full, 0);
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        assert_eq!(replica.status().snapshot_index, None, "{why}");
+    };
+    builds_none("a file as large as the log that it shortens gives nothing back").await;
+
+    host.set_disk_state(DiskState::Normal, u64::MAX);
+    state.lacks_room.store(true, Ordering::SeqCst);
+    for item in 0..ITEMS {
+        let delete = Write::Delete { id: anchor(item).id, if_version: None };
+        try_write(&cluster, shard, u128::from(ITEMS + item), delete).await.unwrap();
+    }
+    builds_none("a start could not load a file that is ahead of the state").await;
+    state.lacks_room.store(false, Ordering::SeqCst);
+    eventually("it has a snapshot", || replica.status().snapshot_index).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_that_does_not_fit_on_a_full_disk_holds_up_no_smaller_one() {
+    const ITEMS: usize = 370;
+    let cluster = TestCluster::start_with(1, no_bounds()).await;
+    let shards = cluster.create_account("a", vec![anchor(1_000).id.key()]).await;
+    // The first shard has the longer log, and keeps 800 kB of anchors.
+    for (shard, kept) in shards.iter().zip([200, 0]) {
+        let host = cluster.nodes[cluster.leader_of(*shard).await].host();
+        let range = host.replica(*shard).unwrap().state().descriptor.range;
+        let own = (0..).filter(|item| range.contains_id(anchor(*item).id));
+        let items = Vec::from_iter(own.take(ITEMS + kept));
+        for item in &items {
+            create(&cluster, *shard, *item).await.unwrap();
+        }
+        for item in &items[kept..] {
+            let delete = Write::Delete { id: anchor(*item).id, if_version: None };
+            try_write(&cluster, *shard, (1 << 64) + u128::from(*item), delete).await.unwrap();
+        }
+    }
+    let node = &cluster.nodes[0];
+    assert!(SCARCE_BYTES < log_bytes(node, shards[1]));
+    node.disk.files().set_space(Some(300 << 10));
+    node.host().set_disk_state(DiskState::Full, 0);
+    let is_short = || (log_bytes(node, shards[1]) < SCARCE_BYTES).then_some(());
+    eventually("the second log is short", is_short).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_outlasts_a_first_snapshot_that_finds_no_space() {
+    let cluster = TestCluster::start_with(1, no_bounds()).await;
+    let shard = cluster.create_account("a", Vec::new()).await[0];
+    cluster.write(shard, 0).await;
+    let node = &cluster.nodes[0];
+    let replica = node.host().replica(shard).unwrap();
+    node.disk.files().set_space(Some(0));
+    replica.renew_snapshot().await;
+    stays_as_long(node, shard, "no file holds its entries").await;
+    assert_eq!(replica.status().snapshot_index, None);
+
+    node.disk.files().set_space(None);
+    cluster.write(shard, 1).await;
+    until("it has a snapshot", || async {
+        // Raft ignores this while the first attempt has not ended.
+        replica.renew_snapshot().await;
+        replica.status().snapshot_index.ok_or("none")
+    })
+    .await;
 }
 
 /// A full disk makes commits wait, and snapshots are what makes room on it.

@@ -1,6 +1,6 @@
 //! The files of the map store: when they are written, sent and removed.
 
-mod full_disk;
+pub(crate) mod full_disk;
 mod power_cuts;
 
 use std::path::{Path, PathBuf};

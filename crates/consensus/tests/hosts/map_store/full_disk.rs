@@ -97,9 +97,9 @@ async fn a_broken_replica_is_removed_without_space() {
 
 /// A state that takes commits, and has no room for a checkpoint when told so.
 #[derive(Default)]
-struct CrampedState {
+pub(crate) struct CrampedState {
     state: MemoryState,
-    lacks_room: AtomicBool,
+    pub(crate) lacks_room: AtomicBool,
 }
 
 impl StateLayer for CrampedState {
