@@ -282,16 +282,17 @@ impl Cluster {
 
     /// Waits until the first node that runs finds the cluster healthy.
     pub(crate) async fn wait_healthy(&self) {
-        eventually("the cluster is healthy", || async {
+        until("the cluster is healthy", || async {
             let mut client = ClusterServiceClient::with_interceptor(
                 self.channel(self.first()),
                 Key(ADMIN_KEY.to_owned()),
             );
-            let status = client.get_cluster_status(GetClusterStatusRequest {}).await.ok()?;
-            let status = status.into_inner();
+            let status = client.get_cluster_status(GetClusterStatusRequest {}).await;
+            let status = status.map_err(|status| vec![status.to_string()])?.into_inner();
             let running = self.nodes.iter().flatten().count();
             let all = usize::try_from(status.nodes_up).unwrap() == running;
-            (all && status.health() == admin_v1::Health::Healthy).then_some(())
+            let is_healthy = all && status.health() == admin_v1::Health::Healthy;
+            if is_healthy { Ok(()) } else { Err(status.problems) }
         })
         .await;
     }

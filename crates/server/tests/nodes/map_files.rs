@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anchorhold_consensus::{LogPurge, MapPurge, MapRetention};
+use anchorhold_consensus::{LogPurge, MapPurge, MapRetention, Trouble};
 use anchorhold_proto::{admin_v1, v1};
 use anchorhold_server::NodeConfig;
 use anchorhold_storage::DiskState;
@@ -331,13 +331,16 @@ async fn a_full_follower_recovers_once_enough_anchors_are_deleted() {
     let mut cluster = Cluster::start_with(3, small_third_disk).await;
     let key = cluster.account("app", 3).await;
     let ids = store(&cluster, &key, 240, 800_000).await;
-    let disk = || core(&cluster, 2).host.fitness_report().disk;
-    eventually("the disk is full", || async { (disk() == DiskState::Full).then_some(()) }).await;
+    let health = || core(&cluster, 2).host.fitness_report();
+    // Its log may give a segment back, but the disk counts as full until it is normal.
+    let is_full = || health().troubles.contains(&Trouble::DiskFull);
+    eventually("the disk is full", || async { is_full().then_some(()) }).await;
     delete(&cluster, &key, &ids[..100]).await;
     delete(&cluster, &key, &ids[100..200]).await;
     cluster.wait_healthy().await;
     wait_for_files(&cluster, 2, 40).await;
     // The node looks at its disk only now and then.
-    eventually("the disk has room", || async { (disk() == DiskState::Normal).then_some(()) }).await;
+    let has_room = || health().disk == DiskState::Normal;
+    eventually("the disk has room", || async { has_room().then_some(()) }).await;
     cluster.stop_all().await;
 }

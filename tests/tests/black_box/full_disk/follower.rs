@@ -8,7 +8,7 @@ use anchorhold_tests::rpc::{geo_anchor, request_id};
 use anchorhold_tests::small_disks::SmallDisks;
 use anchorhold_tests::wait::until;
 
-use super::{fat_anchor, wait_for_disks, wait_for_disks_of};
+use super::{fat_anchor, wait_for_disks};
 
 /// The ballast lifts a disk from full to almost full, as by default. The log has room for more than the ballast.
 const SETTINGS: &str = "[disk]\nalmost_full_bytes = 25165824\nfull_bytes = 3145728\n\
@@ -168,10 +168,14 @@ async fn a_follower_full_of_anchors_without_maps_gets_its_replicas_back_after_de
     let (before, processes) =
         (replica_ids(&cluster, node_id).await, cluster.process_ids().unwrap());
     pause_scheduler(&cluster, true).await;
-    disks.fill(FOLLOWER, 0).unwrap();
-    wait_for_disks_of(&cluster, 1, admin_v1::DiskState::Full).await;
+    // The other program also takes what the log gives back, so the follower misses the deletes.
+    until("a full disk", || async {
+        disks.fill(FOLLOWER, 0).unwrap();
+        let disk = follower(&cluster).await.disk();
+        if disk == admin_v1::DiskState::Full { Ok(()) } else { Err(disk) }
+    })
+    .await;
     for (rpc, ids) in doomed {
-        // The other program also takes what the log gives back, so the follower misses the deletes.
         disks.fill(FOLLOWER, 0).unwrap();
         let delete = |id| v1::BatchDeleteAnchorsItem { id, ..Default::default() };
         let items = ids.into_iter().map(delete).collect();
