@@ -150,7 +150,8 @@ async fn a_follower_full_of_anchors_without_maps_gets_its_replicas_back_after_de
     let compaction =
         "[disk]\nrenew_bytes_min = 13421772\nrenew_interval_s = 10\nrenew_factor = 4\n";
     let disks = SmallDisks::mount(DISK_MEBIBYTES).await.unwrap();
-    let settings = SETTINGS.replace("[disk]\n", compaction);
+    // As by default, a disk that has become normal has room for the compaction: 15 MiB and 1.4 times the rows.
+    let settings = SETTINGS.replace("[disk]\n", compaction).replace("25165824", "31457280");
     let cluster = TestCluster::start_on_small_disks(&disks, &settings).await.unwrap();
     let mut doomed = Vec::new();
     for _ in 0..3 {
