@@ -509,7 +509,11 @@ impl Host {
         let (shard, group) = (replica.shard_id(), replica.group());
         if self.births().is_parent(shard) {
             tracing::info!(%shard, "stays until the children of its split have snapshot files");
-            return Ok(());
+            // After a crash it could not replay the split, because no leader tells it what is committed.
+            return match self.make_durable().await {
+                Err(StateError::NoSpace) => Ok(()),
+                done => done,
+            };
         }
         tracing::info!(%shard, replica = %replica.replica_id(), "removing a replica: {why}");
         let range = replica.state().descriptor.range;
