@@ -25,6 +25,7 @@ pub(crate) mod recovery;
 pub(crate) mod registry;
 pub(crate) mod reload;
 pub(crate) mod split;
+pub(crate) mod split_replay;
 pub(crate) mod stale_copies;
 mod voting;
 
@@ -241,6 +242,7 @@ impl Host {
             }),
         };
         host.learn_addresses();
+        split_replay::find_children(&host);
         host.open_known_replicas().await?;
         Ok(host)
     }

@@ -8,7 +8,7 @@ use anchorhold_proto::peer_v1::peer_server::PeerServer;
 use anchorhold_storage::StateError;
 
 use crate::host::{CallHandler, Host, HostStart};
-use crate::host::{catalog_recovery, copy_check, duplicates, lost_files, merge};
+use crate::host::{catalog_recovery, copy_check, duplicates, lost_files, merge, split_replay};
 use crate::replica::listener::Listener;
 use crate::seams::{BoxFuture, Seams, StoredFailovers, StoredFormat};
 use crate::service::PeerEndpoint;
@@ -68,6 +68,7 @@ impl Host {
         host.spawn_until_fenced(missing_voters::run);
         host.spawn_until_fenced(lift_fence::run);
         host.spawn(|host| host.open_forever());
+        host.spawn(split_replay::run);
         host.spawn_until_fenced(shard_report::keep);
         host.spawn_until_fenced(stale_copies::run);
         host.spawn_until_fenced(move |host| copy_check::keep_registered(host, found));

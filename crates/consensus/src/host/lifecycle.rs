@@ -509,15 +509,7 @@ impl Host {
         let (shard, group) = (replica.shard_id(), replica.group());
         if self.births().is_parent(shard) {
             tracing::info!(%shard, "stays until the children of its split have snapshot files");
-            if FullDisk(self).applies() {
-                // A checkpoint would wait for room, and hold up the removals that free some.
-                return Ok(());
-            }
-            // After a crash it could not replay the split, because no leader tells it what is committed.
-            return match self.make_durable().await {
-                Err(StateError::NoSpace) => Ok(()),
-                done => done,
-            };
+            return Ok(());
         }
         tracing::info!(%shard, replica = %replica.replica_id(), "removing a replica: {why}");
         let range = replica.state().descriptor.range;

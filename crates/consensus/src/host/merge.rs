@@ -29,6 +29,7 @@ use crate::error::ProposeError;
 use crate::format::damaged;
 use crate::format::keys;
 use crate::format::replica_record::Card;
+use crate::format::types::Entry;
 use crate::host::Host;
 use crate::log::GroupLogStorage;
 use crate::log::fence;
@@ -68,16 +69,15 @@ impl Host {
     async fn take_in(self, target: GroupId, source: Box<Frozen>, done: oneshot::Sender<()>) {
         let shard = source.state.descriptor.shard_id;
         let mut is_withdrawn = false;
-        let taken = match self.open_source(&source.state.descriptor).await {
-            Some(replica) => {
-                is_withdrawn = self.withdraw(&replica, "its keys go to another shard").await;
-                if is_withdrawn {
-                    finish(&self, &replica, &source).await
-                } else {
-                    Err("its replica was removed meanwhile".to_owned())
-                }
+        let taken = loop {
+            let Some(replica) = self.open_source(&source.state.descriptor).await else {
+                break Err("there is no replica of it here".to_owned());
+            };
+            // Whoever has withdrawn it first may bring it back.
+            is_withdrawn = self.withdraw(&replica, "its keys go to another shard").await;
+            if is_withdrawn {
+                break finish(&self, &replica, &source).await;
             }
-            None => Err("there is no replica of it here".to_owned()),
         };
         match taken {
             Ok(()) => {
@@ -115,7 +115,11 @@ impl Host {
     /// neighbour, or one that owns some of its keys from before it was born, stands before what the
     /// catalog or the other one knows of it. `by` is who supersedes the source, if that is to take its
     /// place: it needs nothing of it, and neither does whatever else it supersedes, which goes with it.
+    /// A source that has yet to replay a split for its child stays too.
     pub(crate) fn is_needed(&self, source: &ShardDescriptor, by: Option<&ShardDescriptor>) -> bool {
+        if self.births().must_replay(source.shard_id) {
+            return true;
+        }
         let catalog = self.catalog().borrow().clone();
         let target = self.replica(source.shard_id).and_then(|replica| {
             let merging = replica.state().merging;
@@ -356,7 +360,18 @@ async fn finish(host: &Host, replica: &Replica, source: &Frozen) -> Result<(), S
     if last != Some((source.term, source.index)) {
         return Err(format!("its log here ends at {last:?}, before the merge"));
     }
-    let durable = log.durable();
+    apply_to_stopped(host, replica, entries).await
+}
+
+/// Applies committed entries of a withdrawn replica's log.
+pub(super) async fn apply_to_stopped(
+    host: &Host,
+    replica: &Replica,
+    entries: Vec<Entry>,
+) -> Result<(), String> {
+    let (parts, shared) = (host.parts(), replica.shared());
+    let (_, durable) =
+        tokio::sync::watch::channel(entries.last().map_or(0, |last| last.log_id.index + 1));
     let listener = Arc::new(ListenerAdapter(parts.listener.clone()));
     // The replica's own machine has ended; this one takes its place for these entries.
     shared.stopping.send_replace(false);

@@ -430,6 +430,7 @@ impl Host {
         let card = self.known_card(group);
         let may_come = self.replica(shard).is_some()
             || self.is_waiting(group)
+            || self.births().is_awaited(shard)
             || self.births().of(shard).is_some()
             || self.waits_for_parent(group);
         // The catalog hears of a merge after the replicas have taken it.
@@ -514,7 +515,7 @@ impl Host {
     pub(crate) async fn open_forever(self) {
         loop {
             self.births().changed.notified().await;
-            while let Err(error) = self.open_free().await {
+            while let Err(error) = self.open_free(self.opening().await).await {
                 if !matches!(error, StateError::NoSpace) {
                     let reason = format!("a replica cannot be opened: {error}");
                     self.parts().seams.exit.exit(&reason);
@@ -531,8 +532,10 @@ impl Host {
 
     /// Removes and opens what it can. [`StateError::NoSpace`] if something is left that needs room: after
     /// the first of a kind no other is tried, because each try takes seconds.
-    async fn open_free(&self) -> Result<(), StateError> {
-        let mut opening = self.inner.opening.lock().await;
+    pub(super) async fn open_free<'a>(
+        &'a self,
+        mut opening: tokio::sync::MutexGuard<'a, ()>,
+    ) -> Result<(), StateError> {
         let is_gone = |group: &GroupId| self.known_card(*group).is_some_and(|card| card.is_gone);
         let (gone, waiting): (Vec<GroupId>, Vec<GroupId>) =
             self.waiting_groups().into_iter().partition(is_gone);

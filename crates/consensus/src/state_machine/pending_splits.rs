@@ -54,6 +54,8 @@ pub(crate) struct Birth {
 #[derive(Default)]
 pub(crate) struct Births {
     unsettled: Mutex<BTreeMap<ShardId, Birth>>,
+    /// Newborns whose birth rows a crash has taken, until their parents have replayed the splits.
+    awaited: Mutex<BTreeMap<ShardId, Birthplace>>,
     /// Parents whose newborns are all settled, and whose own file is from before the split.
     renewing: Mutex<BTreeSet<ShardId>>,
     /// Told when a child was born or a replica's range has changed.
@@ -147,7 +149,35 @@ impl Births {
 
     /// Takes a birth in that is about to be committed.
     pub(crate) fn add(&self, birth: Birth) {
-        self.unsettled.lock().insert(birth.child.shard_id, birth);
+        let child = birth.child.shard_id;
+        self.unsettled.lock().insert(child, birth);
+        self.awaited.lock().remove(&child);
+    }
+
+    /// Keeps a parent until it has replayed the split that made `child`.
+    pub(crate) fn await_replay(&self, child: ShardId, place: Birthplace) {
+        self.awaited.lock().insert(child, place);
+    }
+
+    /// Takes [`Self::await_replay`] back.
+    pub(crate) fn stop_awaiting(&self, child: ShardId) {
+        self.awaited.lock().remove(&child);
+        self.settled.notify_one();
+    }
+
+    /// The newborns that wait for a replay.
+    pub(crate) fn awaited(&self) -> BTreeMap<ShardId, Birthplace> {
+        self.awaited.lock().clone()
+    }
+
+    /// Whether a shard is one of them.
+    pub(crate) fn is_awaited(&self, child: ShardId) -> bool {
+        self.awaited.lock().contains_key(&child)
+    }
+
+    /// Whether a newborn waits for this shard to replay a split.
+    pub(crate) fn must_replay(&self, shard: ShardId) -> bool {
+        self.awaited.lock().values().any(|place| place.parent == shard.0)
     }
 
     /// Has newborns opened, and the catalog told: their births are committed.
@@ -168,7 +198,8 @@ impl Births {
 
     /// Whether others depend on a shard's file and log.
     pub(crate) fn is_parent(&self, shard: ShardId) -> bool {
-        self.unsettled.lock().values().any(|birth| birth.parent == shard)
+        // In this order: `add` moves a newborn from the first to the second.
+        self.must_replay(shard) || self.unsettled.lock().values().any(|birth| birth.parent == shard)
     }
 
     /// A newborn's file is verified: it does not need its parent any more.

@@ -32,5 +32,6 @@ mod recovery;
 mod replay;
 mod seeding;
 mod split;
+mod split_replay;
 mod views;
 mod writes;

@@ -304,32 +304,6 @@ async fn a_snapshot_whose_fsync_outlasts_its_replica_leaves_no_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_splits_child_outlasts_its_parents_removal_and_a_power_cut() {
-    let mut cluster = TestCluster::start_with(3, split::still()).await;
-    let parent = cluster.create_account("one", Vec::new()).await[0];
-    for item in 0..50 {
-        cluster.write(parent, item).await;
-    }
-    let child = split::split(&cluster, parent, 1).await;
-    let victim = (cluster.leader_of(parent).await + 1) % 3;
-    let born = eventually("the child is open", || replica(&cluster, victim, child)).await;
-    let (anchors, state) = (born.state().anchors, cluster.nodes[victim].disk.state.clone());
-    let (node, unsynced) = (node(&cluster, victim), state.unsynced_batches());
-    let demote = MemberChange::ChangeVoters { add: Vec::new(), remove: vec![node] };
-    change(&cluster, parent, &demote).await;
-    change(&cluster, parent, &MemberChange::RemoveLearner { node }).await;
-    eventually("the split is durable", || (state.unsynced_batches() < unsynced).then_some(()))
-        .await;
-
-    drop(born);
-    cluster.nodes[victim].crash(true).await;
-    cluster.restart(victim).await;
-    let born = eventually("the child is open again", || replica(&cluster, victim, child)).await;
-    assert!(0 < anchors && born.state().anchors == anchors);
-    assert!(cluster.nodes[victim].host().broken_replicas().is_empty());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_hands_over_only_to_a_voter_that_is_there() {
     let (mut cluster, shard) = with_a_shard().await;
     let leader = cluster.leader_of(shard).await;
