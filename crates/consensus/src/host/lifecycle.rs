@@ -22,11 +22,11 @@ use anchorhold_storage::snapshot::SnapshotHeader;
 use anchorhold_storage::{Batch, DiskState, GroupId, LogStore, LogWrite, StateError, clear_range};
 use futures::future::join_all;
 
-use super::Host;
 use super::full_disk::FullDisk;
 use super::lost_files::LostFiles;
 use super::stale_copies::StaleCopies;
 use super::voting::{Origin, Verdict};
+use super::{Host, split_replay};
 use crate::format::damaged;
 use crate::format::header::{Header, membership_of};
 use crate::format::keys;
@@ -353,6 +353,9 @@ impl Host {
 
     /// Whether everything here that a shard supersedes can go.
     fn may_give_up_for(&self, by: &ShardDescriptor) -> Result<(), String> {
+        if split_replay::supersedes_parent(self, by) {
+            return Err("children of a merged shard have no snapshot files yet".to_owned());
+        }
         let replicas = self.replicas();
         let mut superseded =
             replicas.iter().filter(|replica| by.supersedes(&replica.state().descriptor));

@@ -66,11 +66,16 @@ pub(crate) async fn keep(host: Host) {
 }
 
 impl Host {
-    async fn take_in(self, target: GroupId, source: Box<Frozen>, done: oneshot::Sender<()>) {
+    async fn take_in(self, target: GroupId, source: Box<Frozen>, mut done: oneshot::Sender<()>) {
         let shard = source.state.descriptor.shard_id;
         let mut is_withdrawn = false;
         let taken = loop {
-            let Some(replica) = self.open_source(&source.state.descriptor).await else {
+            let opened = tokio::select! {
+                biased;
+                () = done.closed() => return,
+                opened = self.open_source(&source.state.descriptor) => opened,
+            };
+            let Some(replica) = opened else {
                 break Err("there is no replica of it here".to_owned());
             };
             // Whoever has withdrawn it first may bring it back.
@@ -115,11 +120,7 @@ impl Host {
     /// neighbour, or one that owns some of its keys from before it was born, stands before what the
     /// catalog or the other one knows of it. `by` is who supersedes the source, if that is to take its
     /// place: it needs nothing of it, and neither does whatever else it supersedes, which goes with it.
-    /// A source that has yet to replay a split for its child stays too.
     pub(crate) fn is_needed(&self, source: &ShardDescriptor, by: Option<&ShardDescriptor>) -> bool {
-        if self.births().must_replay(source.shard_id) {
-            return true;
-        }
         let catalog = self.catalog().borrow().clone();
         let target = self.replica(source.shard_id).and_then(|replica| {
             let merging = replica.state().merging;
@@ -159,9 +160,7 @@ impl Host {
             if let Some(replica) = self.replica_of_group(group_of(source)) {
                 return Some(replica);
             }
-            let may_come = self.is_waiting(group_of(source))
-                || self.births().of(source.shard_id).is_some()
-                || self.is_taken_by(source, |other| !other.supersedes(source));
+            let may_come = self.source_may_come(source);
             waited += 1;
             if waited == OPEN_LOOKS {
                 tracing::warn!(shard = %source.shard_id, "a merge waits for its source replica");
@@ -172,6 +171,13 @@ impl Host {
             }
             tokio::time::sleep(OPEN_POLL).await;
         }
+    }
+
+    /// Whether a source that is not open here may yet be.
+    pub(super) fn source_may_come(&self, source: &ShardDescriptor) -> bool {
+        self.is_waiting(group_of(source))
+            || self.births().of(source.shard_id).is_some()
+            || self.is_taken_by(source, |other| !other.supersedes(source))
     }
 
     /// Gives up what a replica's snapshot supersedes. If that replica has stopped meanwhile, all is as it
@@ -411,6 +417,8 @@ pub(crate) async fn clear_up(host: &Host) -> Result<(), StateError> {
     if catalog.merged_shards.is_empty() {
         return Ok(());
     }
+    // A target that replays a split is neither open nor waiting, and may need what is left.
+    let Ok(_changing) = host.inner.changing.try_lock() else { return Ok(()) };
     let seams = &host.parts().seams;
     let all = seams.log.groups().into_iter().chain(seams.snapshots.groups());
     for group in all.collect::<BTreeSet<_>>() {
@@ -446,6 +454,7 @@ impl Host {
                 .any(|one| catalog.is_part_of(shard, ShardId(one.shard)));
         // Read last: an entry that is applied meanwhile notes it before anything else here changes.
         let is_known = self.replica(shard).is_some()
+            || self.births().must_replay(shard)
             || self.births().of(shard).is_some()
             || self.merges().is_ended(shard);
         !may_come && !is_known

@@ -13,7 +13,7 @@ use super::lifecycle::known_range;
 use super::lost_files::{self, LostFiles};
 use super::rebuild_progress::Rebuild;
 use super::voting::{Origin, Verdict};
-use super::{BrokenReplica, Host};
+use super::{BrokenReplica, Host, split_replay};
 use crate::format::damaged;
 use crate::format::keys::{self, CATALOG_GROUP};
 use crate::format::replica_record::{Birthplace, Card};
@@ -109,7 +109,9 @@ impl Host {
             }
             !is_superseded
         });
-        is_taken || superseded.into_inner().iter().any(|other| self.is_needed(other, Some(shard)))
+        is_taken
+            || split_replay::supersedes_parent(self, shard)
+            || superseded.into_inner().iter().any(|other| self.is_needed(other, Some(shard)))
     }
 
     pub(crate) fn is_taken_by(

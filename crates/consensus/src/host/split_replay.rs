@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anchorhold_model::{Epoch, KeyRange, ShardId, Write, row};
+use anchorhold_model::{Epoch, KeyRange, MergeStep, ShardDescriptor, ShardId, Write, row};
 use anchorhold_storage::{GroupId, LogStore};
 
 use super::{Host, lost_files, merge};
@@ -21,11 +21,14 @@ use crate::format::replica_record::Birthplace;
 use crate::format::types::{Entry, EntryPayload};
 use crate::format::wire;
 use crate::replica::Replica;
+use crate::replica::stored_state::Standing;
 use crate::state_machine::pending_splits::can_be_born_again;
 
 /// A parent that applies nothing for so long gets no help from a leader. A replay that waits so long, for
 /// a merge's source or for disk space, gives way and is tried again.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
+/// Replays that apply nothing before a child is given up: its parent has lost an entry, or a merge's source.
+const FAILURES_MAX: u32 = 3;
 /// Bytes of log entries that are applied before other tasks have their turn.
 const READ_BYTES_MAX: usize = 64 << 10;
 
@@ -45,30 +48,66 @@ pub(super) fn find_children(host: &Host) {
     }
 }
 
+/// How a child's parent has fared.
+#[derive(Default)]
+struct Progress {
+    applied_end: Option<u64>,
+    /// Replays that have applied nothing since.
+    failures: u32,
+}
+
 /// Ends when every such child is back, or cannot come back.
 pub(crate) async fn run(host: Host) {
-    let mut applied_before: BTreeMap<ShardId, u64> = BTreeMap::new();
+    let mut all: BTreeMap<ShardId, Progress> = BTreeMap::new();
     loop {
         let awaited = host.births().awaited();
         if awaited.is_empty() {
             return;
         }
         for (child, place) in awaited {
-            if !can_come_back(&host, child, place) {
+            let progress = all.entry(child).or_default();
+            if progress.failures == FAILURES_MAX || !can_come_back(&host, child, place) {
                 host.births().stop_awaiting(child);
-            } else if let Some(parent) = host.replica(ShardId(place.parent)) {
-                let applied = applied_end(&parent);
-                let is_stalled = applied_before.insert(child, applied) == Some(applied);
-                if is_stalled && !host.parts().seams.state.is_full() {
-                    restart_with_replay(&host, &parent, child, place).await;
-                }
+                continue;
+            }
+            let Some(parent) = host.replica(ShardId(place.parent)) else { continue };
+            let before = applied_end(&parent);
+            if progress.applied_end != Some(before) {
+                *progress = Progress { applied_end: Some(before), failures: 0 };
+            } else if !is_blocked(&host, &parent) {
+                restart_with_replay(&host, &parent, child, place).await;
+                let has_failed = applied_end(&parent) == before;
+                progress.failures += u32::from(has_failed && !is_blocked(&host, &parent));
             }
         }
         tokio::time::sleep(STALLED_AFTER).await;
     }
 }
 
-/// Whether the child is still wanted, and its parent has yet to apply the split and is able to.
+/// Whether a snapshot or a new replica of `by` would end a shard here in which a child without a file begins.
+pub(super) fn supersedes_parent(host: &Host, by: &ShardDescriptor) -> bool {
+    // In this order: a replay moves a child from the first to the second.
+    let awaited = host.births().awaited().into_values().map(|place| ShardId(place.parent));
+    let born = host.births().all().into_iter();
+    let born = born.filter(|birth| !by.supersedes(&host.known_as(birth)));
+    awaited.chain(born.map(|birth| birth.parent)).any(|parent| {
+        let standing = Standing::read(host.parts(), group(parent));
+        standing.is_ok_and(|it| it.descriptor().is_some_and(|parent| by.supersedes(parent)))
+    })
+}
+
+/// Whether the parent's next entry has to wait for disk space, or for a merge's source to be opened.
+fn is_blocked(host: &Host, parent: &Replica) -> bool {
+    let (seams, next) = (&host.parts().seams, applied_end(parent));
+    let lacks_source = |write: &Write| {
+        let Write::Merge(MergeStep::Absorb { source, .. }) = write else { return false };
+        let source = &source.state.descriptor;
+        host.replica(source.shard_id).is_none() && host.source_may_come(source)
+    };
+    seams.state.is_full() || writes_at(&*seams.log, parent.group(), next).iter().any(lacks_source)
+}
+
+/// Whether the parent has yet to apply the split and is able to, and whether that is worth waiting for.
 fn can_come_back(host: &Host, child: ShardId, place: Birthplace) -> bool {
     let (parts, parent) = (host.parts(), ShardId(place.parent));
     let Some(card) = host.known_card(group(child)).filter(|card| !card.is_gone) else {
@@ -81,20 +120,25 @@ fn can_come_back(host: &Host, child: ShardId, place: Birthplace) -> bool {
     let is_in_the_way = is_removed && parts.seams.state.is_full();
     !is_in_the_way
         && host.replica(parent).is_none_or(|parent| applied_end(&parent) <= place.index)
+        && !host.inner.broken.lock().contains_key(&parent)
         && !lost_files::is_closed(parts, group(parent))
         && has_split(&*parts.seams.log, child, place)
 }
 
 /// Whether the parent's log holds the split. After a failover it may hold another history.
 fn has_split(log: &dyn LogStore, child: ShardId, place: Birthplace) -> bool {
-    let read = read(log, group(ShardId(place.parent)), place.index..place.index + 1);
+    let writes = writes_at(log, group(ShardId(place.parent)), place.index);
+    writes.iter().any(|write| matches!(write, Write::Split { child: made, .. } if *made == child))
+}
+
+/// The writes of one entry; none if it cannot be read.
+fn writes_at(log: &dyn LogStore, group: GroupId, index: u64) -> Vec<Write> {
+    let read = read(log, group, index..index + 1);
     let Ok([Entry { payload: EntryPayload::Normal(payload), .. }]) = read.as_deref() else {
-        return false;
+        return Vec::new();
     };
-    row::decode_entry(payload.0.get(1..).unwrap_or_default()).is_ok_and(|entry| {
-        let mut writes = entry.commands.iter().map(|command| &command.write);
-        writes.any(|write| matches!(write, Write::Split { child: made, .. } if *made == child))
-    })
+    let entry = row::decode_entry(payload.0.get(1..).unwrap_or_default());
+    entry.into_iter().flat_map(|entry| entry.commands).map(|command| command.write).collect()
 }
 
 /// Stops the parent, applies its log up to the split, and opens it again.
@@ -104,6 +148,8 @@ async fn restart_with_replay(
     child: ShardId,
     place: Birthplace,
 ) {
+    // A merge's source is kept only for a target that is open or waits, so nothing is removed meanwhile.
+    let _changing = host.inner.changing.lock().await;
     if !host.withdraw(parent, "it replays a split without a leader").await {
         return;
     }

@@ -83,7 +83,7 @@ pub(crate) async fn merge(
     }
 }
 
-fn group(shard: ShardId) -> GroupId {
+pub(crate) fn group(shard: ShardId) -> GroupId {
     GroupId { shard: shard.0, incarnation: 1 }
 }
 
@@ -102,7 +102,7 @@ pub(crate) async fn neighbours(
 }
 
 /// Writes until all nodes that run have purged a shard's log past an index.
-async fn purge_past(cluster: &TestCluster, shard: ShardId, index: u64) -> Vec<AnchorId> {
+pub(crate) async fn purge_past(cluster: &TestCluster, shard: ShardId, index: u64) -> Vec<AnchorId> {
     let (mut ids, mut item) = (Vec::new(), 1_000);
     let is_purged = || {
         let mut running = cluster.nodes.iter().filter(|node| node.running.is_some());

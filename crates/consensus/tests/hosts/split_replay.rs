@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use anchorhold_consensus::{MemberChange, Replica};
-use anchorhold_model::ShardId;
-use anchorhold_storage::MemoryState;
+use anchorhold_model::{RequestId, ShardId};
+use anchorhold_storage::{LogStore as _, LogWrite, MemoryState};
 
 use crate::members::change;
-use crate::merge::{merge, neighbours};
+use crate::merge::{freeze, group, merge, neighbours, purge_past, take};
 use crate::split::{
     assert_all_there, busy, load, make_files, settle, split, still, whole_of, write,
     write_until_purged,
@@ -109,4 +109,47 @@ async fn a_node_alone_replays_a_split_and_a_merge_to_reach_the_next_split() {
     }
     assert_eq!(settle(&cluster, whole).await.len(), 2);
     assert_all_there(&cluster, &ids).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_merged_parent_replays_its_split_before_the_targets_snapshot_ends_it() {
+    let mut cluster = TestCluster::start_with(3, still()).await;
+    let (target, source, whole, mut ids) = neighbours(&cluster, "merged").await;
+    make_files(&cluster, source).await;
+    make_files(&cluster, target).await;
+    let child = split(&cluster, source, 2).await;
+    opened(&cluster, 0, child).await;
+    let absorb = freeze(&cluster, target, source, RequestId(1)).await;
+    lose_state(&mut cluster, 0).await;
+    take(&cluster, target, &absorb).await.unwrap();
+    cluster.config = busy();
+    for number in 1..3 {
+        cluster.nodes[number].crash(false).await;
+        cluster.restart(number).await;
+    }
+    let last = cluster.nodes[0].disk.log.group(group(target)).unwrap().last.unwrap();
+    ids.extend(purge_past(&cluster, target, last.index).await);
+    cluster.restart(0).await;
+    assert_eq!(settle(&cluster, whole).await.len(), 2);
+    assert_all_there(&cluster, &ids).await;
+    assert!(cluster.nodes[0].host().broken_replicas().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for a replica that must not come"]
+async fn a_parent_that_has_lost_a_merges_source_stops_replaying_and_says_that_it_is_lost() {
+    let mut cluster = TestCluster::start_with(3, still()).await;
+    let (target, source, _, _) = neighbours(&cluster, "lost").await;
+    make_files(&cluster, source).await;
+    make_files(&cluster, target).await;
+    merge(&cluster, target, source, 1).await;
+    let child = split(&cluster, target, 2).await;
+    opened(&cluster, 0, child).await;
+    lose_state(&mut cluster, 0).await;
+    let disk = &cluster.nodes[0].disk;
+    disk.snapshots().remove_group(group(source)).unwrap();
+    disk.log.submit(LogWrite::Drop { group: group(source) }, Box::new(|result| result.unwrap()));
+    cluster.restart(0).await;
+    let lost = || cluster.nodes[0].host().replica(target).filter(|it| it.status().is_lost);
+    eventually("the replica says that it is lost", lost).await;
 }
