@@ -308,7 +308,7 @@ fn return_spent_ballast(cluster: &TestCluster, disks: &SmallDisks, node: usize) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs user namespaces"]
+#[ignore = "needs ANCHORHOLD_LONG and user namespaces"]
 async fn kills_at_any_moment_while_the_disks_fill_under_load_lose_nothing() {
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     for filling in 0..if is_long { FILLINGS_LONG } else { FILLINGS } {

@@ -300,7 +300,7 @@ async fn one_node_of_three_recovers_and_the_old_disks_give_back_anchors_with_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: runs the runbook for a lost quorum"]
+#[ignore = "long: runs the runbook for a lost quorum"]
 async fn three_nodes_of_six_recover_and_a_backup_fills_only_the_missing_ranges() {
     check_runbook(2).await;
 }

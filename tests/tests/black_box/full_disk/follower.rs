@@ -139,13 +139,13 @@ async fn a_follower_without_a_free_byte_recovers_after_deletes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs user namespaces"]
+#[ignore = "needs ANCHORHOLD_LONG and user namespaces"]
 async fn a_full_follower_whose_ballast_is_released_recovers_after_deletes() {
     check_recovery(true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs user namespaces"]
+#[ignore = "needs ANCHORHOLD_LONG and user namespaces"]
 async fn a_follower_full_of_anchors_without_maps_gets_its_replicas_back_after_deletes() {
     let compaction =
         "[disk]\nrenew_bytes_min = 13421772\nrenew_interval_s = 10\nrenew_factor = 4\n";
