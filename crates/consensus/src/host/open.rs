@@ -98,7 +98,8 @@ impl Host {
         self.is_taken_by(shard, |_| true)
     }
 
-    /// The same for a snapshot that is about to be taken in: not by what its shard supersedes.
+    /// The same for a snapshot that is about to be taken in: not by what its shard supersedes, unless
+    /// another replica here still needs that.
     pub(crate) fn is_taken_for_good(&self, shard: &ShardDescriptor) -> bool {
         // Asked afterwards: that looks at the same replicas, which are locked until then.
         let superseded = RefCell::new(Vec::new());
@@ -183,6 +184,19 @@ impl Host {
             self.inner.waiting.lock().insert(pending_splits::group_of(shard));
         }
         self.births().changed.notify_one();
+    }
+
+    /// The same, and it is open before any other replica can take its keys. After an error it waits to be
+    /// opened like any other.
+    pub(super) async fn reopen(&self, shard: &ShardDescriptor) -> Result<(), StateError> {
+        let _opening = self.inner.opening.lock().await;
+        self.bring_back(shard);
+        let group = pending_splits::group_of(shard);
+        if self.is_waiting(group) && !self.is_taken(shard) {
+            self.open_filed(group).await?;
+            self.forget_waiting(group);
+        }
+        self.open_newborns().await
     }
 
     /// Held while it is decided what may be open.
@@ -517,7 +531,7 @@ impl Host {
     pub(crate) async fn open_forever(self) {
         loop {
             self.births().changed.notified().await;
-            while let Err(error) = self.open_free(self.opening().await).await {
+            while let Err(error) = self.open_free().await {
                 if !matches!(error, StateError::NoSpace) {
                     let reason = format!("a replica cannot be opened: {error}");
                     self.parts().seams.exit.exit(&reason);
@@ -534,10 +548,8 @@ impl Host {
 
     /// Removes and opens what it can. [`StateError::NoSpace`] if something is left that needs room: after
     /// the first of a kind no other is tried, because each try takes seconds.
-    pub(super) async fn open_free<'a>(
-        &'a self,
-        mut opening: tokio::sync::MutexGuard<'a, ()>,
-    ) -> Result<(), StateError> {
+    async fn open_free(&self) -> Result<(), StateError> {
+        let mut opening = self.inner.opening.lock().await;
         let is_gone = |group: &GroupId| self.known_card(*group).is_some_and(|card| card.is_gone);
         let (gone, waiting): (Vec<GroupId>, Vec<GroupId>) =
             self.waiting_groups().into_iter().partition(is_gone);

@@ -7,7 +7,7 @@
 //!
 //! Invariant: a parent stays, with its file and log, for as long as it can bring such a child back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::state_machine::pending_splits::can_be_born_again;
 /// A parent that applies nothing for so long gets no help from a leader. A replay that waits so long, for
 /// a merge's source or for disk space, gives way and is tried again.
 const STALLED_AFTER: Duration = Duration::from_secs(2);
-/// Replays that apply nothing before a child is given up: its parent has lost an entry, or a merge's source.
+/// Tries in a row before a child is given up: its parent cannot open, or has lost an entry or a merge's source.
 const FAILURES_MAX: u32 = 3;
 /// Bytes of log entries that are applied before other tasks have their turn.
 const READ_BYTES_MAX: usize = 64 << 10;
@@ -35,6 +35,7 @@ const READ_BYTES_MAX: usize = 64 << 10;
 /// Notes the children that only a replay brings back. A start does that before it opens any replica.
 pub(super) fn find_children(host: &Host) {
     let (seams, births) = (&host.parts().seams, host.births());
+    let mut seen = BTreeSet::new();
     for group in seams.log.groups() {
         let child = ShardId(group.shard);
         if births.of(child).is_none()
@@ -44,7 +45,25 @@ pub(super) fn find_children(host: &Host) {
             && let Some(place) = host.known_card(group).and_then(|card| card.born_of)
         {
             births.await_replay(child, place);
+            await_ancestors(host, ShardId(place.parent), &mut seen);
         }
+    }
+}
+
+/// A parent cannot open, even with a file, while its own parent stands before the split that made it.
+fn await_ancestors(host: &Host, mut shard: ShardId, seen: &mut BTreeSet<ShardId>) {
+    while seen.insert(shard)
+        && let Some(card) = host.known_card(group(shard)).filter(|card| !card.is_gone)
+        && let Some(place) = card.born_of
+    {
+        let parent = ShardId(place.parent);
+        let standing = Standing::read(host.parts(), group(parent));
+        if standing.is_ok_and(|it| it.applied_end() <= place.index)
+            && !host.merges().is_ended(parent)
+        {
+            host.births().await_replay(shard, place);
+        }
+        shard = parent;
     }
 }
 
@@ -52,7 +71,7 @@ pub(super) fn find_children(host: &Host) {
 #[derive(Default)]
 struct Progress {
     applied_end: Option<u64>,
-    /// Replays that have applied nothing since.
+    /// Tries that have applied nothing since.
     failures: u32,
 }
 
@@ -66,18 +85,26 @@ pub(crate) async fn run(host: Host) {
         }
         for (child, place) in awaited {
             let progress = all.entry(child).or_default();
-            if progress.failures == FAILURES_MAX || !can_come_back(&host, child, place) {
+            let has_failed = progress.failures == FAILURES_MAX;
+            if has_failed {
+                tracing::warn!(shard = place.parent, %child, "a split cannot be replayed on this node");
+            }
+            if has_failed || !can_come_back(&host, child, place) {
                 host.births().stop_awaiting(child);
                 continue;
             }
-            let Some(parent) = host.replica(ShardId(place.parent)) else { continue };
+            let Some(parent) = host.replica(ShardId(place.parent)) else {
+                let may_open = may_open(&host, ShardId(place.parent));
+                progress.failures = if may_open { 0 } else { progress.failures + 1 };
+                continue;
+            };
             let before = applied_end(&parent);
             if progress.applied_end != Some(before) {
                 *progress = Progress { applied_end: Some(before), failures: 0 };
             } else if !is_blocked(&host, &parent) {
                 restart_with_replay(&host, &parent, child, place).await;
-                let has_failed = applied_end(&parent) == before;
-                progress.failures += u32::from(has_failed && !is_blocked(&host, &parent));
+                let is_stuck = applied_end(&parent) == before;
+                progress.failures += u32::from(is_stuck && !is_blocked(&host, &parent));
             }
         }
         tokio::time::sleep(STALLED_AFTER).await;
@@ -94,6 +121,18 @@ pub(super) fn supersedes_parent(host: &Host, by: &ShardDescriptor) -> bool {
         let standing = Standing::read(host.parts(), group(parent));
         standing.is_ok_and(|it| it.descriptor().is_some_and(|parent| by.supersedes(parent)))
     })
+}
+
+/// Whether a parent that is not open will be. One whose keys an older shard holds needs that one's replay.
+fn may_open(host: &Host, parent: ShardId) -> bool {
+    let is_free = || {
+        let standing = Standing::read(host.parts(), group(parent));
+        standing.is_ok_and(|it| it.descriptor().is_some_and(|shard| !host.is_taken(shard)))
+    };
+    host.births().is_awaited(parent)
+        || host.births().of(parent).is_some()
+        || host.is_clearing(parent)
+        || host.is_waiting(group(parent)) && is_free()
 }
 
 /// Whether the parent's next entry has to wait for disk space, or for a merge's source to be opened.
@@ -120,7 +159,6 @@ fn can_come_back(host: &Host, child: ShardId, place: Birthplace) -> bool {
     let is_in_the_way = is_removed && parts.seams.state.is_full();
     !is_in_the_way
         && host.replica(parent).is_none_or(|parent| applied_end(&parent) <= place.index)
-        && !host.inner.broken.lock().contains_key(&parent)
         && !lost_files::is_closed(parts, group(parent))
         && has_split(&*parts.seams.log, child, place)
 }
@@ -148,7 +186,7 @@ async fn restart_with_replay(
     child: ShardId,
     place: Birthplace,
 ) {
-    // A merge's source is kept only for a target that is open or waits, so nothing is removed meanwhile.
+    // Nothing may be removed meanwhile: a merge's source is kept only for a target that is open or waits.
     let _changing = host.inner.changing.lock().await;
     if !host.withdraw(parent, "it replays a split without a leader").await {
         return;
@@ -163,10 +201,8 @@ async fn restart_with_replay(
     {
         tracing::warn!(shard = %parent.shard_id(), %child, reason, "the replay of a split is delayed");
     }
-    let opening = host.opening().await;
-    host.bring_back(&parent.state().descriptor);
-    // `open_forever` has been woken too. It tries again, and reports an error.
-    drop(host.open_free(opening).await);
+    // `open_forever` tries again after an error, and reports it.
+    drop(host.reopen(&parent.state().descriptor).await);
 }
 
 async fn replay(host: &Host, parent: &Replica, end: u64) -> Result<(), String> {

@@ -111,12 +111,13 @@ async fn a_node_alone_replays_a_split_and_a_merge_to_reach_the_next_split() {
     assert_all_there(&cluster, &ids).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_merged_parent_replays_its_split_before_the_targets_snapshot_ends_it() {
+async fn a_snapshot_ends_a_merged_parent(target_has_file: bool) {
     let mut cluster = TestCluster::start_with(3, still()).await;
     let (target, source, whole, mut ids) = neighbours(&cluster, "merged").await;
     make_files(&cluster, source).await;
-    make_files(&cluster, target).await;
+    if target_has_file {
+        make_files(&cluster, target).await;
+    }
     let child = split(&cluster, source, 2).await;
     opened(&cluster, 0, child).await;
     let absorb = freeze(&cluster, target, source, RequestId(1)).await;
@@ -133,6 +134,16 @@ async fn a_merged_parent_replays_its_split_before_the_targets_snapshot_ends_it()
     assert_eq!(settle(&cluster, whole).await.len(), 2);
     assert_all_there(&cluster, &ids).await;
     assert!(cluster.nodes[0].host().broken_replicas().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_merged_parent_replays_its_split_before_the_targets_snapshot_ends_it() {
+    a_snapshot_ends_a_merged_parent(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_merged_parent_that_waits_for_its_own_parent_replays_its_split_too() {
+    a_snapshot_ends_a_merged_parent(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
