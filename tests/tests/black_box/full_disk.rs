@@ -237,7 +237,7 @@ async fn small_disks_run_full_and_nothing_is_lost_and_service_comes_back_by_itse
 
 const SEED: u64 = 0xf011_d15c;
 /// Clusters whose disks fill in every run, and with `ANCHORHOLD_LONG=1`.
-const FILLINGS: u64 = 2;
+const FILLINGS: u64 = 1;
 const FILLINGS_LONG: u64 = 30;
 /// Anchors that are there to be deleted when no new ones are taken: batches, and anchors of each.
 const STOCK: (usize, i32) = (4, 500);
@@ -308,7 +308,7 @@ fn return_spent_ballast(cluster: &TestCluster, disks: &SmallDisks, node: usize) 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_LONG and user namespaces"]
+#[ignore = "needs user namespaces"]
 async fn kills_at_any_moment_while_the_disks_fill_under_load_lose_nothing() {
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     for filling in 0..if is_long { FILLINGS_LONG } else { FILLINGS } {

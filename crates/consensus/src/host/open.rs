@@ -186,8 +186,8 @@ impl Host {
         self.births().changed.notify_one();
     }
 
-    /// The same, and it is open before any other replica can take its keys. After an error it waits to be
-    /// opened like any other.
+    /// The same, and it is opened before any other replica can take its keys. If they are not free yet, or
+    /// after an error, it waits to be opened like any other.
     pub(super) async fn reopen(&self, shard: &ShardDescriptor) -> Result<(), StateError> {
         let _opening = self.inner.opening.lock().await;
         self.bring_back(shard);

@@ -123,11 +123,16 @@ pub(super) fn supersedes_parent(host: &Host, by: &ShardDescriptor) -> bool {
     })
 }
 
-/// Whether a parent that is not open will be. One whose keys an older shard holds needs that one's replay.
+/// Whether a parent that is not open will be. An older shard that holds its keys must be about to replay.
 fn may_open(host: &Host, parent: ShardId) -> bool {
     let is_free = || {
         let standing = Standing::read(host.parts(), group(parent));
-        standing.is_ok_and(|it| it.descriptor().is_some_and(|shard| !host.is_taken(shard)))
+        let Some(range) = standing.ok().and_then(|it| Some(it.descriptor()?.range)) else {
+            return false;
+        };
+        let mut holders = host.replicas();
+        holders.retain(|other| other.state().descriptor.range.overlaps(&range));
+        holders.iter().all(|holder| host.births().must_replay(holder.shard_id()))
     };
     host.births().is_awaited(parent)
         || host.births().of(parent).is_some()
@@ -156,7 +161,8 @@ fn can_come_back(host: &Host, child: ShardId, place: Birthplace) -> bool {
     let is_removed = catalog.removed_shards.contains(&child)
         || catalog.shards.get(&child).is_some_and(|now| card.is_left_out_by(group(child), now));
     // A replay needs space, which the parent's removal may be the only way to free.
-    let is_in_the_way = is_removed && parts.seams.state.is_full();
+    let is_in_the_way =
+        is_removed && parts.seams.state.is_full() && !host.births().must_replay(child);
     !is_in_the_way
         && host.replica(parent).is_none_or(|parent| applied_end(&parent) <= place.index)
         && !lost_files::is_closed(parts, group(parent))
