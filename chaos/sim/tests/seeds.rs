@@ -144,7 +144,7 @@ fn find(mutant: anchorhold_sim::Mutant, first: u64, signs: &[&str]) {
 const SEEDS_MAX: u64 = 200;
 
 #[test]
-#[ignore = "slow: simulates a cluster for each mutant"]
+#[ignore = "long: simulates a cluster for each mutant"]
 fn every_bug_that_is_put_in_is_found_by_what_it_breaks() {
     find_mutants(false);
 }
