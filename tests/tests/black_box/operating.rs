@@ -84,9 +84,14 @@ async fn each_node_warns_once_that_a_dead_peer_is_suspect_and_names_its_zone() {
     cluster.wait_healthy().await;
     let nodes = cluster.nodes().to_vec();
     let read = |index: usize| std::fs::read_to_string(&nodes[index].log_file).unwrap();
+    let dead = format!("in zone {}", nodes[2].zone);
+    // A cluster can be healthy before its scheduler has seen the last node. If that node dies first,
+    // it stays joining until it is down.
+    let joined = format!("{dead} changes state from joining to up");
+    let has_joined = || (0..3).any(|index| read(index).contains(&joined));
+    until("the scheduler sees the node", || ready(has_joined().then_some(()).ok_or(()))).await;
     let starts = [read(0).len(), read(1).len()];
     let logs = || [0, 1].map(|index| read(index).split_off(starts[index]));
-    let dead = format!("in zone {}", nodes[2].zone);
     let warning = format!("{dead} is suspect");
     cluster.kill(2).unwrap();
     until("both nodes and the scheduler log the dead node", || async {
