@@ -186,10 +186,7 @@ fn sim(root: &Path, arguments: &[String]) -> Report {
     // `RUSTFLAGS` replaces the flag of `.cargo/config.toml`, without which no seed can be replayed.
     let flags = std::env::var("RUSTFLAGS").ok().filter(|flags| !flags.contains("tokio_unstable"));
     let flags = flags.map(|flags| flags + " --cfg tokio_unstable");
-    let mut environment = Vec::from_iter(flags.as_deref().map(|flags| ("RUSTFLAGS", flags)));
-    if ["ANCHORHOLD_SIM_SEEDS", "ANCHORHOLD_LONG"].iter().all(|it| std::env::var_os(it).is_none()) {
-        environment.push(("ANCHORHOLD_SIM_SEEDS", "12"));
-    }
+    let environment = Vec::from_iter(flags.as_deref().map(|flags| ("RUSTFLAGS", flags)));
     let cargo_test = |rest: &[&str]| {
         let line = [&["test", "--locked", "--workspace", "--test", "seeds"][..], rest].concat();
         command(root, "cargo", &line, environment.as_slice())

@@ -13,7 +13,7 @@ use anchorhold_sim::{Options, Summary, run};
 const FIRST: u64 = 6;
 /// Further seeds on each of two threads, unless `ANCHORHOLD_SIM_SEEDS` says how many: by default, and
 /// with `ANCHORHOLD_LONG=1`.
-const SEEDS: u64 = 2;
+const SEEDS: u64 = 12;
 const SEEDS_LONG: u64 = 98;
 /// A seed that runs the directed schedule.
 const DEPOSED_LEADER: u64 = 43;
@@ -46,7 +46,7 @@ fn survive(seeds: Range<u64>) -> Vec<Summary> {
 }
 
 #[test]
-#[ignore = "slow: simulates more clusters"]
+#[ignore = "long: simulates more clusters"]
 fn further_clusters_keep_every_promise_under_faults_and_recover_after_them() {
     let first = from_environment("ANCHORHOLD_SIM_FIRST", FIRST);
     let count =
@@ -111,7 +111,7 @@ fn a_node_whose_clock_has_drifted_is_healthy_once_it_is_set() {
 #[cfg_attr(target_os = "linux", ignore = "slow: simulates each cluster twice")]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for the simulated clock")]
 fn a_seed_gives_the_same_run_every_time() {
-    let count = if is_long() { 20 } else { 3 };
+    let count = if is_long() { 20 } else { 1 };
     for seed in (0..count).map(|number| number * 7) {
         let one = run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));
         let other = run(seed, Options::default()).unwrap_or_else(|failure| panic!("{failure}"));

@@ -48,7 +48,7 @@ async fn a_demo_refuses_an_export_without_its_maps() {
 }
 
 #[tokio::test]
-#[ignore = "slow: loads the airports"]
+#[ignore = "long: loads the airports"]
 async fn a_demo_keeps_one_room_however_often_it_is_resumed() {
     let (_permit, directory) = (reserve_nodes(1).await, tempfile::tempdir().unwrap());
     let topology = concat!("--topology=", env!("CARGO_MANIFEST_DIR"), "/../cluster/one-node.toml");

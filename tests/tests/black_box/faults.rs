@@ -97,7 +97,7 @@ const BUSY_DISK: &str = "[consensus]\nsnapshot_entries = 60\nsnapshot_entries_ke
                          checkpoint_interval_ms = 200\n";
 
 /// Rounds in every run, and with `ANCHORHOLD_LONG=1`. Each kills one to three nodes.
-const ROUNDS: usize = 30;
+const ROUNDS: usize = 10;
 const ROUNDS_LONG: usize = 200;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,7 +11,7 @@ const SMALL_SHARDS: &str = "[placement]\ninterval_ms = 200\nsplit_anchors = 400\
                             split_settle_ms = 1000\n";
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: writes until a shard splits"]
+#[ignore = "long: writes until a shard splits"]
 async fn a_growing_shard_splits_by_itself_and_no_client_sees_an_error() {
     let cluster = TestCluster::start(SMALL_SHARDS).await.unwrap();
     let account = cluster.account(1).await.unwrap();

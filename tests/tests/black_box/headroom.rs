@@ -113,7 +113,7 @@ async fn check(disk_bytes: u64, shards: u32, maps: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: stores 84 large maps on six nodes"]
+#[ignore = "long: stores 84 large maps on six nodes"]
 async fn small_disks_say_what_they_lack_for_a_lost_zone() {
     check(70_000_000, 12, 84).await;
 }

@@ -47,7 +47,12 @@ async fn until_all(
         };
         let whole = shards.iter().filter(|shard| is_whole(shard)).count();
         let is_right = is_right(&shards);
-        if whole == shards.len() && is_right { Ok(()) } else { Err((whole, is_right)) }
+        // Each replica that moves is progress, although the other two values stay the same.
+        let holders = |shard: &admin_v1::Shard| {
+            BTreeSet::from_iter(shard.replicas.iter().map(|replica| replica.node_id))
+        };
+        let placement = Vec::from_iter(shards.iter().map(holders));
+        if whole == shards.len() && is_right { Ok(()) } else { Err((whole, is_right, placement)) }
     })
     .await;
 }
@@ -57,7 +62,7 @@ fn zones_of(shard: &admin_v1::Shard, zones: &BTreeMap<u64, String>) -> BTreeSet<
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: moves replicas among six nodes"]
+#[ignore = "long: moves replicas among six nodes"]
 async fn a_zone_that_dies_under_load_is_rebuilt_in_the_others_and_used_again_when_it_is_back() {
     let mut cluster =
         TestCluster::start_topology(Topology::three_zones(2), IMPATIENT).await.unwrap();
@@ -103,7 +108,7 @@ async fn a_zone_that_dies_under_load_is_rebuilt_in_the_others_and_used_again_whe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: moves replicas among six nodes"]
+#[ignore = "long: moves replicas among six nodes"]
 async fn a_node_is_drained_and_leaves_under_load_and_no_client_sees_an_error() {
     let mut cluster =
         TestCluster::start_topology(Topology::three_zones(2), IMPATIENT).await.unwrap();

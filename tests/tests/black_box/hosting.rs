@@ -50,7 +50,7 @@ pub(crate) async fn connect_with(cluster: &TestCluster, api_key: String) -> Clie
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_ARKIT_FLOOR"]
+#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_ARKIT_FLOOR"]
 async fn an_anchor_hosted_from_one_arkit_capture_is_resolved_from_another() {
     // Beside clusters under load, building this map can outlast the longest deadline.
     let _permit = reserve_nodes(usize::MAX).await;

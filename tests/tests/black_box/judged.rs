@@ -183,7 +183,7 @@ fn state(report: &Report, invariant: Invariant) -> InvariantState {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: runs eight workloads on three nodes, and kills one"]
+#[ignore = "long: runs eight workloads on three nodes, and kills one"]
 async fn every_workload_keeps_every_promise_while_a_node_is_killed() {
     let place = tempfile::tempdir().unwrap();
     let directory = run(&place.path().join("run")).await;

@@ -166,7 +166,7 @@ impl Node {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: waits for purges"]
+#[ignore = "long: waits for purges"]
 async fn with_a_third_of_the_disk_free_a_purge_ends_and_kills_lose_nothing() {
     let mut node = Node::start().await;
     // First the rows are in the log, and then in snapshots, which leaves less room for the copy.

@@ -372,7 +372,7 @@ async fn data_of_the_two_releases_before_the_last_opens_whole() {
 }
 
 #[tokio::test]
-#[ignore = "slow: starts a cluster for each release"]
+#[ignore = "long: starts a cluster for each release"]
 async fn data_of_the_two_releases_before_the_last_opens_whole_from_snapshots_and_log_alone() {
     check_without_state(&COMMITS[1..3]).await;
 }

@@ -264,7 +264,7 @@ async fn a_node_whose_disk_does_not_answer_gives_its_leaderships_away() {
 
 /// Timer events must not fill openraft's queue while the replica waits.
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: runs forty minutes of timers"]
+#[ignore = "long: runs forty minutes of timers"]
 async fn a_replica_goes_on_after_its_disk_has_not_answered_for_forty_minutes() {
     let (host, stall) = start_alone().await;
     // The first thing that it waits for is its own vote.

@@ -376,7 +376,7 @@ async fn logs_shrink_before_all_together_reach_the_bound_of_the_disk() {
 
 /// It would keep every copy until there is room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: fills a log"]
+#[ignore = "long: fills a log"]
 async fn a_full_node_is_not_sent_over_and_over_what_it_has_no_room_for() {
     const ITEMS: std::ops::Range<u64> = 1_000_000..1_001_024;
     /// All of them once at most, and then the 64 that one attempt carries, every second.

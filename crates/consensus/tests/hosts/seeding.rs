@@ -376,7 +376,7 @@ async fn a_replica_that_loads_for_long_needs_no_second_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: sends a snapshot at a low rate"]
+#[ignore = "long: sends a snapshot at a low rate"]
 async fn a_large_log_is_not_purged_while_a_new_replica_gets_its_snapshot() {
     let config = ConsensusConfig {
         snapshot_log_bytes: 4 << 10,

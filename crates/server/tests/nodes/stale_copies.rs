@@ -81,7 +81,7 @@ async fn miss_split(cluster: &mut Cluster, key: &str) -> ShardId {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: replicates across regions"]
+#[ignore = "long: replicates across regions"]
 async fn a_stale_copy_counts_in_the_status_and_holds_up_an_erasure() {
     let mut cluster = Cluster::start_in_zones(&[0, 1, 2, 10, 11, 12], |config| {
         in_regions(config);

@@ -114,7 +114,7 @@ async fn distant_proxy(to: SocketAddr) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: six nodes, with a round trip of 300 ms between their regions"]
+#[ignore = "long: six nodes, with a round trip of 300 ms between their regions"]
 async fn a_switchover_to_a_distant_region_with_a_starved_node_is_accepted_and_completes() {
     let mut cluster = Cluster::start_with(6, in_two_regions).await;
     let key = cluster.account("one", SHARDS).await;

@@ -100,7 +100,7 @@ async fn change(cluster: &Cluster, shard: ShardId, change: MemberChange) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: stops the catalog's leader at every step"]
+#[ignore = "long: stops the catalog's leader at every step"]
 async fn a_move_goes_on_from_every_step_at_which_the_catalog_loses_its_leader() {
     let mut cluster = Cluster::start_with(5, patient).await;
     let key = cluster.account("one", 1).await;

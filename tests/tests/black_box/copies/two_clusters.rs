@@ -228,7 +228,7 @@ async fn an_outdated_copy_without_writes_does_not_end_the_machine_with_the_data(
 }
 
 #[tokio::test]
-#[ignore = "slow: restarts all nodes, and waits until the report clears"]
+#[ignore = "long: restarts all nodes, and waits until the report clears"]
 async fn a_moved_cluster_and_its_old_machines_report_each_other_until_those_stop() {
     let _permit = reserve_nodes(6).await;
     let (mut test, mut old) = Move::prepare(Site::start(3).await).await;

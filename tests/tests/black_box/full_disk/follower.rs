@@ -133,7 +133,7 @@ async fn check_recovery(releases_ballast: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs user namespaces"]
+#[ignore = "needs ANCHORHOLD_LONG and user namespaces"]
 async fn a_follower_without_a_free_byte_recovers_after_deletes() {
     check_recovery(false).await;
 }

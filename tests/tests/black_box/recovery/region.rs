@@ -24,7 +24,7 @@ struct LostWrites {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: runs the runbook for a lost region"]
+#[ignore = "long: runs the runbook for a lost region"]
 async fn the_runbook_brings_back_lost_anchors_and_no_erased_ones() {
     let _permit = reserve_nodes(6).await;
     let mut regions = topology(&[("south", &["d", "e", "f"])]);

@@ -139,7 +139,7 @@ pub(crate) fn with_keypoints(network: &Aliked, frame: &v1::Observation) -> v1::O
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
+#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn more_night_frames_resolve_and_none_that_sift_resolves_is_lost() {
     let [weights, folder] = inputs();
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();

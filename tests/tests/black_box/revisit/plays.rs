@@ -256,7 +256,7 @@ async fn play_another_room(mut resolver: Resolver) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_WALK and ANCHORHOLD_REVISIT"]
+#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_WALK and ANCHORHOLD_REVISIT"]
 async fn four_of_five_plays_end_drawn_right_on_a_node_and_on_the_device() {
     let walk = Walk::read(LOUNGE);
     let cluster = shared().await;
