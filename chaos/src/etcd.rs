@@ -280,13 +280,11 @@ impl Run {
         round: usize,
         scenario: &Scenario,
     ) -> anyhow::Result<u32> {
-        let view = || async {
-            // One group: who leads it leads everything.
-            let leader = self.cluster.leader().await;
-            let leaders = leader.map(|leader| BTreeMap::from([(0, leader.clone()), (1, leader)]));
-            View { places: scenario.places(), leaders: leaders.unwrap_or_default(), round }
-        };
-        let nodes = fault.target.wait_for_nodes(view, &mut self.rng).await;
+        // One group: who leads it leads everything.
+        let leader = self.cluster.leader().await;
+        let leaders = leader.map(|leader| BTreeMap::from([(0, leader.clone()), (1, leader)]));
+        let view = View { places: scenario.places(), leaders: leaders.unwrap_or_default(), round };
+        let nodes = fault.target.resolve(&view, &mut self.rng);
         self.faults += 1;
         let id = self.faults;
         let mut event = FaultEvent {

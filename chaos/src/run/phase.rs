@@ -191,7 +191,8 @@ impl Phases {
     /// Begins a fault. Returns its id, or nothing if there was nobody to hit.
     async fn begin(&mut self, fault: &Fault, round: usize) -> anyhow::Result<Option<u32>> {
         let run = self.run.clone();
-        let nodes = fault.target.wait_for_nodes(|| run.driver.view(round), &mut self.rng).await;
+        let view = run.driver.view(round).await;
+        let nodes = fault.target.resolve(&view, &mut self.rng);
         self.findings.faults += 1;
         let id = self.findings.faults;
         let mut event = FaultEvent {

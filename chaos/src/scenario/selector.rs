@@ -2,15 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::time::Duration;
 
 use rand::Rng;
 use rand::seq::IteratorRandom as _;
-use tokio::time::{Instant, sleep};
-
-/// How long a fault waits for the leader that it is to hit.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Names some nodes without naming them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,23 +137,6 @@ impl Selector {
             | Self::LeaderOf(_)
             | Self::Minority
             | Self::Majority => Ok(()),
-        }
-    }
-
-    /// Resolves against new views until one names a node, or [`LEADER_TIMEOUT`] has passed. A view lacks
-    /// leaders during an election, and when the nodes of a busy machine answer too late.
-    pub(crate) async fn wait_for_nodes<F: Future<Output = View>>(
-        &self,
-        mut view: impl FnMut() -> F,
-        rng: &mut impl Rng,
-    ) -> Vec<String> {
-        let deadline = Instant::now() + LEADER_TIMEOUT;
-        loop {
-            let nodes = self.resolve(&view().await, rng);
-            if !nodes.is_empty() || deadline <= Instant::now() {
-                return nodes;
-            }
-            sleep(LEADER_POLL_INTERVAL).await;
         }
     }
 
@@ -365,25 +342,6 @@ mod tests {
         assert_eq!(selector.check(&view.places), Ok(()));
         let found = selector.resolve(view, &mut StdRng::seed_from_u64(1));
         assert_eq!(found, expected);
-    }
-
-    /// Resolves `most_leaders` in a cluster that names no leader at first. Also returns the time it took.
-    async fn most_leaders_after(silence: Duration) -> (Vec<String>, Duration) {
-        let start = Instant::now();
-        let look = || async move {
-            let leaders = if start.elapsed() < silence { BTreeMap::new() } else { view().leaders };
-            View { leaders, ..view() }
-        };
-        let mut rng = StdRng::seed_from_u64(1);
-        (Selector::MostLeaders.wait_for_nodes(look, &mut rng).await, start.elapsed())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_leader_is_waited_for_until_the_timeout() {
-        for silence in [0, 5].map(Duration::from_secs) {
-            assert_eq!(most_leaders_after(silence).await, (vec!["b1".to_owned()], silence));
-        }
-        assert_eq!(most_leaders_after(Duration::MAX).await, (Vec::new(), LEADER_TIMEOUT));
     }
 
     #[test]
