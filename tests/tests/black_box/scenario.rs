@@ -280,7 +280,7 @@ shards = 2
 [[phase]]
 name = "cut"
 for_s = 4
-fault = [{ kind = "one_way_out", target = "most_leaders", after_s = 1, for_s = 2 }]
+fault = [{ kind = "one_way_out", target = "node=a1", after_s = 1, for_s = 2 }]
 wait = ["healthy", "writes"]
 
 [[phase]]

@@ -20,13 +20,16 @@ async fn beside_a_cut_link_every_node_stays_ready_and_writes_to_every_shard() {
     let network = Network::insert(&mut cluster).await;
     let leaders =
         |node| core(&cluster, node).host.replicas().iter().filter(|it| it.is_leader()).count();
+    let leader = (0..3).max_by_key(|node| leaders(*node)).unwrap();
+    let (other, third) = ((leader + 1) % 3, core(&cluster, (leader + 2) % 3));
     // A node that loses the catalog's leader may refuse keys until it has another, which `access` tests.
-    let leads_catalog = |node: &usize| core(&cluster, *node).host.catalog_replica().is_leader();
-    let third =
-        eventually("the catalog has a leader", || async { (0..3).find(leads_catalog) }).await;
-    let mut ends = [(third + 1) % 3, (third + 2) % 3];
-    ends.sort_by_cached_key(|node| leaders(*node));
-    let [other, leader] = ends;
+    eventually("the third node leads the catalog", || async {
+        for end in [leader, other] {
+            core(&cluster, end).host.hand_over_catalog(|node| node == third.place.node).await;
+        }
+        third.host.catalog_replica().is_leader().then_some(())
+    })
+    .await;
     network.cut(&[(leader, other)]);
     let leader_id = core(&cluster, leader).place.node;
     eventually("the cut is noticed", || async {
