@@ -179,7 +179,7 @@ async fn beside_a_sick_disk_only_its_own_node_is_called_safe_to_stop() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: stops and restarts nodes under one fault after another"]
 async fn whatever_is_called_safe_to_stop_leaves_every_shard_writable() {
-    let seeds = if std::env::var_os("ANCHORHOLD_LONG").is_some() { 40 } else { 3 };
+    let seeds = 40;
     let (mut rig, mut stops) = (Rig::start(&[0, 1, 2, 0, 1]).await, 0);
     for seed in 0..seeds {
         let rng = &mut StdRng::seed_from_u64(seed);

@@ -142,7 +142,6 @@ pub(crate) fn with_keypoints(network: &Aliked, frame: &v1::Observation) -> v1::O
 #[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_REVISIT and ANCHORHOLD_TEST_WEIGHTS"]
 async fn more_night_frames_resolve_and_none_that_sift_resolves_is_lost() {
     let [weights, folder] = inputs();
-    let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
     let (plain, cluster) = (shared().await, start(&weights).await);
     let clients = [connect(&plain).await, connect(&cluster).await];
     // Frames that show the anchor, and those that are right without and with the weights.
@@ -150,14 +149,11 @@ async fn more_night_frames_resolve_and_none_that_sift_resolves_is_lost() {
     for (name, down, _) in SCENES {
         let scene = Scene::read(&folder.join(name), down);
         for anchor in scene.visits["anchors"].as_array().unwrap() {
-            if !is_long && anchor["name"] != "4703" {
-                continue;
-            }
             let ids =
                 [scene.host(&clients[0], anchor).await, scene.host(&clients[1], anchor).await];
             for (group, names) in anchor["queries"].as_object().unwrap() {
                 let is_dark = group == "night" || group == "away";
-                let sizes = if is_dark { 2 } else { usize::from(is_long) };
+                let sizes = if is_dark { 2 } else { 1 };
                 for (name, size) in names
                     .as_array()
                     .unwrap()

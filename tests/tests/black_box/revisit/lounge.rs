@@ -41,7 +41,7 @@ async fn first_drawn(scene: &Scene, client: &Client, anchor: &Value) -> Option<D
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs ANCHORHOLD_LONG and ANCHORHOLD_WALK"]
+#[ignore = "needs ANCHORHOLD_WALK"]
 async fn no_wrong_pose_is_trusted_or_drawn_on_a_real_walk() {
     let folder = required_path(WALK_VARIABLE);
     let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();

@@ -34,7 +34,6 @@ const LOUNGE: Recording = Recording {
     surroundings: 80,
     gap: 30,
     plays: 4,
-    short_tier: &["at 16", "at 268"],
 };
 const CORRIDOR: Recording = Recording {
     variable: "ANCHORHOLD_BUILDING",
@@ -43,7 +42,6 @@ const CORRIDOR: Recording = Recording {
     surroundings: 15,
     gap: 4,
     plays: 2,
-    short_tier: &["at 20", "at 28"],
 };
 const BYTES_PER_S_MAX: f64 = 35_000.0;
 
@@ -58,7 +56,6 @@ struct Recording {
     gap: u32,
     /// Of each anchor.
     plays: usize,
-    short_tier: &'static [&'static str],
 }
 
 struct Walk {
@@ -124,11 +121,7 @@ impl Walk {
     }
 
     fn anchors(&self) -> impl Iterator<Item = &Value> {
-        let is_long = std::env::var_os("ANCHORHOLD_LONG").is_some();
-        let all = self.scene.visits["anchors"].as_array().unwrap().iter();
-        all.filter(move |it| {
-            is_long || self.recording.short_tier.iter().any(|name| it["name"] == *name)
-        })
+        self.scene.visits["anchors"].as_array().unwrap().iter()
     }
 
     async fn host(&self, client: &Client, anchor: &Value) -> String {
