@@ -1,5 +1,5 @@
 # Runs the README's two commands and the slow tests on each system that a node builds on.
-# This has not run on GitHub. `.ci/check-ship release` lints it. `.ci/run` checks much more.
+# This has not run on GitHub. `.ci/check-ship release` lints it. `.ci/run` also checks the SDKs and packages.
 name: pull request
 
 on: pull_request
